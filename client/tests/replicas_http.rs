@@ -1,8 +1,8 @@
 //! Writes over HTTP and with the real clock: what a stopped or refusing datanode does to real connections.
+//!
+//! How long these writes take is tested in `replicas.rs`, with a simulated clock.
 
 mod cluster;
-
-use std::time::Duration;
 
 use cluster::{Cluster, Mode, pattern};
 use futures_util::future::join_all;
@@ -11,14 +11,13 @@ use wire::block::Replication::Three;
 const LONG: usize = 5 << 20;
 
 #[tokio::test]
-async fn stopped_datanode_costs_a_second() {
+async fn stopped_datanode_is_left_out() {
     let cases = [10_000, 1 << 20, LONG].map(|length| async move {
         let cluster = Cluster::over_http(3).await;
         cluster.nodes[1].set(Mode::Hangs);
         let data = pattern(length);
-        let (outcome, took) = cluster.put(Three, &data, true).await;
+        let (outcome, _) = cluster.put(Three, &data, true).await;
         outcome.unwrap_or_else(|failure| panic!("{length}: {failure}"));
-        assert!(took < Duration::from_secs(3), "{length}: {took:?}");
         assert_eq!(cluster.degrades(), 1);
     });
     join_all(cases).await;
@@ -28,9 +27,8 @@ async fn stopped_datanode_costs_a_second() {
 async fn datanode_that_dies_in_mid_block_is_left_out() {
     let cluster = Cluster::over_http(3).await;
     cluster.nodes[2].set(Mode::DiesAfter(7));
-    let (outcome, took) = cluster.put(Three, &pattern(LONG), true).await;
+    let (outcome, _) = cluster.put(Three, &pattern(LONG), true).await;
     outcome.unwrap();
-    assert!(took < Duration::from_secs(3), "{took:?}");
     assert!(cluster.degrades() >= 1);
 }
 

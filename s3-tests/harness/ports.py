@@ -1,9 +1,10 @@
 """Ports that a server keeps when it starts again, as an operator's server does."""
 
-import itertools
+import fcntl
 import os
 import re
 import socket
+import tempfile
 
 # Below the range for outgoing connections, so that a server's ports are still free when it starts again.
 PORTS = range(20_000, 32_000)
@@ -15,25 +16,30 @@ def worker_number():
     return int(re.sub(r"\D", "", os.environ.get("PYTEST_XDIST_WORKER", "")) or 0)
 
 
-def candidates():
-    """Returns the first ports of all groups. Parallel workers begin apart."""
-    first = (os.getpid() * 40 + worker_number() * 3000) % (len(PORTS) // 2)
-    return itertools.cycle([*PORTS[first :: GROUP + 1], *PORTS[: first : GROUP + 1]])
-
-
 # A port is not given twice, because the server that has it may not be running at the moment.
-CANDIDATES = candidates()
+CANDIDATES = iter(PORTS[:: GROUP + 1])
+# For the same reason a process locks one byte of this file for each of its groups of ports, until it ends.
+LOCKS = os.open(f"{tempfile.gettempdir()}/ferrozone-test-ports-{os.getuid()}", os.O_CREAT | os.O_WRONLY, 0o600)
 
 
 def free_ports(count):
     """Finds `count` groups of three consecutive ports and returns their first ports."""
     found = []
-    for port in itertools.islice(CANDIDATES, len(PORTS)):
-        if all(is_free(port + offset) for offset in range(GROUP)):
+    for port in CANDIDATES:
+        if reserve(port) and all(is_free(port + offset) for offset in range(GROUP)):
             found.append(port)
         if len(found) == count:
             return found
     raise AssertionError("too few free ports")
+
+
+def reserve(port):
+    """Reserves the group that begins with `port`. Returns false if another test process has it."""
+    try:
+        fcntl.lockf(LOCKS, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+    except (BlockingIOError, PermissionError):
+        return False
+    return True
 
 
 def is_free(port):

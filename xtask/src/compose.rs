@@ -7,12 +7,11 @@ use std::path::Path;
 use anyhow::Result;
 
 use crate::ComposeArguments;
-use crate::counts::Counts;
 use crate::process;
 use crate::venv::Venv;
 use crate::workspace::{Profile, Workspace};
 
-/// The small run for every change. It ends in time whatever happens. Most of its time is for making a base image, if
+/// The small run of the full CI. It ends in time whatever happens. Most of its time is for making a base image, if
 /// none can be pulled.
 const SMALL_FILES: u64 = 200;
 const SMALL_MEGABYTES: u64 = 20;
@@ -28,17 +27,10 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ComposeArguments) -> Result
     compose(workspace, &binary, [arguments.files, arguments.megabytes, arguments.deadline])
 }
 
-/// Runs a small test with the server that the other tests have already built. It counts as one test.
-pub(crate) fn run_small(workspace: &Workspace) -> Result<Counts> {
-    let binary = match workspace.build_server(Profile::Dev) {
-        Ok(binary) => binary,
-        Err(error) => {
-            eprintln!("error: {error:#}");
-            return Ok(Counts::BROKEN_STEP);
-        }
-    };
-    let has_passed = compose(workspace, &binary, [SMALL_FILES, SMALL_MEGABYTES, SMALL_DEADLINE_S])?;
-    Ok(Counts { passed: u64::from(has_passed), failed: u64::from(!has_passed) })
+/// Runs a small test with the server that the other tests have already built. Returns true if it passed.
+pub(crate) fn run_small(workspace: &Workspace) -> Result<bool> {
+    let binary = workspace.build_server(Profile::Dev)?;
+    compose(workspace, &binary, [SMALL_FILES, SMALL_MEGABYTES, SMALL_DEADLINE_S])
 }
 
 fn compose(workspace: &Workspace, binary: &Path, [files, megabytes, deadline]: [u64; 3]) -> Result<bool> {

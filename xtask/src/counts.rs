@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::BufRead;
+use std::iter::Sum;
 use std::ops::AddAssign;
 use std::path::Path;
 
@@ -22,6 +23,11 @@ impl Counts {
     /// A step that broke off without naming a failed test. It still fails the run.
     pub(crate) const BROKEN_STEP: Self = Self { passed: 0, failed: 1 };
 
+    /// Returns the counts of a single test.
+    pub(crate) fn of_one(has_passed: bool) -> Self {
+        Self { passed: u64::from(has_passed), failed: u64::from(!has_passed) }
+    }
+
     /// Returns whether something ran and nothing failed. A run without tests is no success.
     pub(crate) fn all_passed(self) -> bool {
         self.failed == 0 && self.passed > 0
@@ -41,6 +47,14 @@ impl AddAssign for Counts {
     fn add_assign(&mut self, other: Self) {
         self.passed += other.passed;
         self.failed += other.failed;
+    }
+}
+
+impl Sum for Counts {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        let mut total = Self::default();
+        all.for_each(|counts| total += counts);
+        total
     }
 }
 

@@ -24,7 +24,9 @@ mod process;
 mod repair;
 mod replace;
 mod rig;
+mod rust_tests;
 mod server;
+mod stages;
 mod stopwatch;
 mod test;
 mod tidy;
@@ -34,10 +36,12 @@ mod workspace;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 
+use crate::stages::Stages;
 use crate::workspace::Workspace;
 
 #[derive(Debug, Parser)]
@@ -51,7 +55,7 @@ struct Arguments {
 enum Command {
     /// Run the Rust tests, some seeds of the simulator, and s3-tests/ against a server built from this tree.
     Test(TestArguments),
-    /// Check format, clippy, documentation and tidy, then run `test --all` and `compose-test`.
+    /// Check format, tidy and Clippy, then run `test --smoke`. With `--full`, run every check and test.
     Ci(CiArguments),
     /// Check the rules of CONTRIBUTING.md that no compiler checks.
     Tidy,
@@ -94,12 +98,18 @@ pub(crate) struct PackageArguments {
     out: Option<PathBuf>,
 }
 
-/// What `ci` skips.
+/// What `ci` runs.
 #[derive(Debug, Args)]
 pub(crate) struct CiArguments {
-    /// Do not run the compose file. For a machine without a docker engine and without root.
+    /// Also check rustdoc and the console's page, and run `test --full` and `compose-test`.
     #[arg(long)]
+    full: bool,
+    /// Do not run the compose file. For a machine without a docker engine and without root.
+    #[arg(long, requires = "full")]
     without_compose: bool,
+    /// Seconds that `.ci/run` took before it started this program, for the table of stages.
+    #[arg(long, hide = true)]
+    setup_seconds: Option<u64>,
 }
 
 /// What `chaos` does.
@@ -214,9 +224,12 @@ pub(crate) struct OperationsArguments {
 /// What `test` runs.
 #[derive(Debug, Args, Default)]
 pub(crate) struct TestArguments {
-    /// Run all that `ci` runs: more seeds, other programs' clients, HTTP between the roles, a cluster, the documentation.
+    /// Also run a short test of a cluster and one in a browser, as `ci` does. Needs chromium.
     #[arg(long)]
-    all: bool,
+    smoke: bool,
+    /// Run every test: slow ones, more seeds, other programs' clients, HTTP between the roles, a cluster, the manual.
+    #[arg(long)]
+    full: bool,
     /// Only the Rust tests.
     #[arg(long, conflicts_with = "python_only")]
     rust_only: bool,
@@ -295,18 +308,29 @@ fn run(command: Command) -> Result<bool> {
     let workspace = Workspace::find()?;
     match command {
         Command::Test(arguments) => {
-            let counts = test::run(&workspace, &arguments)?;
-            println!("{counts}");
-            Ok(counts.all_passed())
+            let mut stages = Stages::default();
+            test::run(&workspace, &arguments, &mut stages);
+            println!("{stages}");
+            Ok(stages.counts().all_passed())
         }
-        Command::Ci(arguments) => {
-            let mut counts = checks::run(&workspace)?;
-            counts += test::run(&workspace, &TestArguments { all: true, ..TestArguments::default() })?;
-            if !arguments.without_compose {
-                counts += compose::run_small(&workspace)?;
+        Command::Ci(CiArguments { full, without_compose, setup_seconds }) => {
+            let mut stages = Stages::default();
+            if let Some(seconds) = setup_seconds {
+                stages.record("system packages and first build", Duration::from_secs(seconds));
             }
-            println!("{counts}");
-            Ok(counts.all_passed())
+
+            checks::run(&workspace, full, &mut stages);
+            test::run(
+                &workspace,
+                &TestArguments { smoke: true, full, ..TestArguments::default() },
+                &mut stages,
+            );
+            if full && !without_compose {
+                stages.check("compose file", || compose::run_small(&workspace));
+            }
+
+            println!("{stages}");
+            Ok(stages.counts().all_passed())
         }
         Command::Tidy => {
             let findings = tidy::check(&workspace)?;

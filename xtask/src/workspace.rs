@@ -82,6 +82,15 @@ impl Workspace {
     pub(crate) fn cargo(&self) -> Command {
         let mut command = Command::new(process::cargo());
         command.current_dir(&self.root);
+
+        // `cargo run` has set these for xtask. The build script of ring watches them, so cargo would build ring and
+        // all that depends on it again whenever a command here follows one in a shell.
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+                command.env_remove(&name);
+            }
+        }
         command
     }
 

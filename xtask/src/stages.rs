@@ -1,0 +1,110 @@
+//! Runs the stages of `test` and `ci` in turn, and reports the minutes and the result of each.
+//!
+//! A failed stage does not stop the others, so that one run shows everything to fix.
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::counts::Counts;
+use crate::stopwatch::Stopwatch;
+
+/// The stages that have run. `Display` gives a table of them, and then the line `N passed, N failed`.
+#[derive(Debug, Default)]
+pub(crate) struct Stages(Vec<Stage>);
+
+#[derive(Debug)]
+struct Stage {
+    name: String,
+    took: Duration,
+    counts: Counts,
+}
+
+impl Stages {
+    /// Runs a stage of tests. An error counts as one failure, and so does a stage that finds no test.
+    pub(crate) fn test(&mut self, name: &str, run: impl FnOnce() -> Result<Counts>) {
+        let or_broken =
+            |&counts: &Counts| if counts == Counts::default() { Counts::BROKEN_STEP } else { counts };
+        self.run(name, run, or_broken);
+    }
+
+    /// Runs a stage that passes or fails as a whole. It counts as one test.
+    pub(crate) fn check(&mut self, name: &str, run: impl FnOnce() -> Result<bool>) {
+        self.run(name, run, |&has_passed| Counts::of_one(has_passed));
+    }
+
+    /// Runs a stage that makes something for later stages. Returns `None` if it failed.
+    pub(crate) fn prepare<T>(&mut self, name: &str, run: impl FnOnce() -> Result<T>) -> Option<T> {
+        self.run(name, run, |_| Counts::default())
+    }
+
+    /// Records a stage that ran before this program started.
+    pub(crate) fn record(&mut self, name: &str, took: Duration) {
+        self.0.push(Stage { name: name.to_owned(), took, counts: Counts::default() });
+    }
+
+    /// Returns the sum of all stages' counts.
+    pub(crate) fn counts(&self) -> Counts {
+        self.0.iter().map(|stage| stage.counts).sum()
+    }
+
+    fn run<T>(
+        &mut self,
+        name: &str,
+        run: impl FnOnce() -> Result<T>,
+        count: impl FnOnce(&T) -> Counts,
+    ) -> Option<T> {
+        eprintln!("== {name}");
+        let watch = Stopwatch::start();
+        let outcome = run().inspect_err(|error| eprintln!("error: {error:#}")).ok();
+
+        let counts = outcome.as_ref().map_or(Counts::BROKEN_STEP, count);
+        let stage = Stage { name: name.to_owned(), took: watch.elapsed(), counts };
+        eprintln!("== {stage}");
+        self.0.push(stage);
+        outcome
+    }
+}
+
+impl fmt::Display for Stage {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{:5.1} min  {}", self.took.as_secs_f64() / 60.0, self.name)?;
+        match self.counts {
+            Counts { passed: 0, failed: 0 } => Ok(()),
+            Counts { passed, failed: 0 } => write!(out, " ({passed} ok)"),
+            Counts { passed, failed } => write!(out, " ({passed} ok, {failed} FAILED)"),
+        }
+    }
+}
+
+impl fmt::Display for Stages {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let took = self.0.iter().map(|stage| stage.took).sum();
+        let total = Stage { name: "in all".to_owned(), took, counts: Counts::default() };
+        for stage in self.0.iter().chain([&total]) {
+            writeln!(out, "{stage}")?;
+        }
+        write!(out, "{}", self.counts())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::bail;
+
+    use super::*;
+
+    #[test]
+    fn a_stage_that_breaks_or_finds_no_test_fails_the_run() {
+        let mut stages = Stages::default();
+        assert_eq!(stages.prepare("build", || Ok(7)), Some(7));
+        stages.test("three tests", || Ok(Counts { passed: 3, failed: 0 }));
+        assert!(stages.counts().all_passed());
+
+        stages.test("no test", || Ok(Counts::default()));
+        stages.check("false", || Ok(false));
+        assert_eq!(stages.prepare("broken", || bail!("on purpose")), None::<()>);
+        assert_eq!(stages.to_string().lines().last(), Some("3 passed, 3 failed"));
+    }
+}

@@ -109,7 +109,7 @@ def test_an_unknown_storage_class_is_no_unbuilt_one(raw, s3, bucket):
 def test_harmless_forms_are_accepted(raw, s3, bucket):
     for acl in ("private", "bucket-owner-read", "bucket-owner-full-control"):
         assert raw.request("PUT", f"/{bucket}/k", [("x-amz-acl", acl)], b"x").status == 200
-        assert raw.request("PUT", f"/{bucket}/k?acl=", [("x-amz-acl", acl)]).status == 200
+    assert raw.request("PUT", f"/{bucket}/k?acl=", [("x-amz-acl", "bucket-owner-full-control")]).status == 200
     headers = [("x-amz-bucket-object-lock-enabled", "false"), ("x-amz-acl", "private")]
     headers += [("x-amz-object-ownership", "BucketOwnerEnforced")]
     assert raw.request("PUT", f"/{bucket}-second", headers).status == 200

@@ -115,10 +115,6 @@ def test_replace_only_what_was_seen(s3, bucket):
     assert s3.get_object(Bucket=bucket, Key="k")["ETag"] == newer
 
 
-def test_only_a_star_may_stand_in_if_none_match_of_a_put(s3, bucket):
-    assert refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"", IfNoneMatch='"0"') == (501, "NotImplemented")
-
-
 def test_delete_only_what_was_seen(s3, bucket):
     assert refusal(s3.delete_object, Bucket=bucket, Key="k", IfMatch='"0"') == (404, "NoSuchKey")
     etag = s3.put_object(Bucket=bucket, Key="k", Body=b"1")["ETag"]

@@ -30,7 +30,7 @@ OPERATIONS = {
     "head_object": ({}, (404, "404")),
     "get_object_attributes": ({"ObjectAttributes": ["ETag"]}, (404, "NoSuchKey")),
     "get_object_acl": ({}, (404, "NoSuchKey")),
-    "put_object_acl": ({"ACL": "private"}, (405, "MethodNotAllowed")),
+    "put_object_acl": ({"ACL": "bucket-owner-full-control"}, (405, "MethodNotAllowed")),
     "get_object_tagging": ({}, (405, "MethodNotAllowed")),
     "put_object_tagging": ({"Tagging": {"TagSet": []}}, (405, "MethodNotAllowed")),
     "delete_object_tagging": ({}, (405, "MethodNotAllowed")),

@@ -23,6 +23,7 @@
 //!
 //! Invariants:
 //! * What no rule allows is denied. So is a question that lacks the resource of its action.
+//! * If a rule is not understood, everything is denied except that the owner reads and replaces the rules.
 //! * An answer other than `NeedsObject` is the same for every object and for all settings that the request
 //!   may turn out to have.
 //! * A copy needs two questions, one for the source and one for the target. Reading an old version is another
@@ -50,6 +51,8 @@ pub struct Rules<'a> {
     pub ownership: Ownership,
     /// What the bucket blocks of public access.
     pub block: PublicAccessBlock,
+    /// Whether the bucket has a further rule that is not understood.
+    pub has_unknown_rule: bool,
 }
 
 /// The answer to a question.
@@ -60,7 +63,7 @@ pub enum Verdict {
     /// The requester may not do it.
     Denied(Reason),
     /// The answer depends on what the question does not say yet: the object's owner, ACL or tags, or the
-    /// tags, retention or legal hold that the request sets.
+    /// tags, retention or legal hold that the request sets, or the multipart upload that it continues.
     NeedsObject,
 }
 
@@ -87,6 +90,8 @@ pub enum Reason {
     OnlyBucketOwner(usize),
     /// The grant at this position would allow it, but the ACL is public and the bucket ignores such ACLs.
     PublicAclIgnored(usize),
+    /// The bucket has a rule that is not understood, and which may deny it.
+    UnknownRule,
     /// No rule allows it.
     NoRule,
     /// The question does not name the resource of its action.
@@ -104,6 +109,16 @@ pub fn authorize(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
             None => Verdict::Denied(Reason::NoRule),
         };
     }
+    if rules.has_unknown_rule {
+        let is_owner = rules.owner.is_some() && question.requester.user_id() == rules.owner;
+        if !is_owner || !is_about_rules(question.action) {
+            return Verdict::Denied(Reason::UnknownRule);
+        }
+    }
+
+    // The request may name a link to the bucket. The policy's resources have the name of the bucket itself.
+    let question = &Question { bucket: rules.policy.map(Policy::bucket).or(question.bucket), ..*question };
+
     // Policies of the user, of its groups and of its session belong here. They can deny as a bucket policy
     // does, and a session can do no more than its policy allows.
     let verdict = find_permission(question, rules);
@@ -208,6 +223,19 @@ const fn is_about_policy(action: Action) -> bool {
     matches!(action, Action::GetBucketPolicy | Action::PutBucketPolicy | Action::DeleteBucketPolicy)
 }
 
+const fn is_about_rules(action: Action) -> bool {
+    is_about_policy(action)
+        || matches!(
+            action,
+            Action::GetBucketAcl
+                | Action::PutBucketAcl
+                | Action::GetBucketOwnershipControls
+                | Action::PutBucketOwnershipControls
+                | Action::GetBucketPublicAccessBlock
+                | Action::PutBucketPublicAccessBlock
+        )
+}
+
 /// Returns whether the object's owner decides about the action, and not the bucket's.
 const fn is_of_object_owner(action: Action) -> bool {
     matches!(
@@ -244,8 +272,7 @@ const fn permission_for(action: Action) -> Option<Permission> {
 mod tests {
     use super::*;
     use crate::identity::Identity;
-    use crate::question::{Conditions, LoggedBucket, Object};
-    use http::HeaderMap;
+    use crate::question::{Conditions, LoggedBucket, Object, Writing};
     use wire::om::KeySettings;
 
     const EVERYBODY_MAY_DO_ALL: &str = r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"*",
@@ -292,7 +319,6 @@ mod tests {
             display_name: "main".to_owned(),
             email: None,
         };
-        let headers = HeaderMap::new();
         let question = Question {
             requester: if user_id.is_empty() { Requester::Anonymous } else { Requester::User(&identity) },
             action,
@@ -302,14 +328,8 @@ mod tests {
             object,
             settings: Some(&KeySettings::default()),
             listing: Listing::default(),
-            conditions: Conditions {
-                address: None,
-                time_ms: 0,
-                is_secure: false,
-                signature: None,
-                creates_object: true,
-                headers: &headers,
-            },
+            writing: Writing::default(),
+            conditions: Conditions::default(),
         };
         authorize(&question, rules)
     }

@@ -68,7 +68,7 @@ pub use key::{SecretKey, SigningKey, sign_v2};
 pub use parse::{Presented, parse};
 pub use payload::{Payload, PayloadHash};
 pub use policy::{Policy, PolicyError};
-pub use question::{Conditions, Listing, LoggedBucket, Object, Question, Requester};
+pub use question::{Conditions, Listing, LoggedBucket, Object, Question, Requester, Writing};
 pub use settings::{MAX_SKEW_MS, PRESIGN_EXPIRES_S_MAX, Settings};
 pub use v2::PresentedV2;
 pub use v4::{ACCESS_KEY_BYTES_MAX, PresentedV4, REGION_BYTES_MAX, SIGNED_HEADERS_MAX};

@@ -48,7 +48,7 @@ impl Payload {
     }
 
     /// Returns the value as it appears in the canonical request.
-    pub(crate) fn text(&self) -> &str {
+    pub fn text(&self) -> &str {
         match self {
             Payload::Signed(hash) => hash.text(),
             Payload::Unsigned => UNSIGNED,

@@ -1,12 +1,14 @@
 //! A question to the authorizer: who wants to do what, and the facts that rules can refer to.
 //!
+//! A question holds no header map and no query. It has the parsed values that the operation acts on, so the authorizer cannot
+//! read a request differently than its handler does.
+//!
 //! Not here: the rules and the answer (see `authorize`).
 
 use std::net::IpAddr;
 
-use http::HeaderMap;
 use wire::clock::UnixMs;
-use wire::om::{Acl, KeySettings};
+use wire::om::{Acl, DataKeyHolder, KeySettings, Permission, StorageClass, WriteCondition};
 
 use crate::action::{Action, Scope};
 use crate::identity::Identity;
@@ -71,6 +73,8 @@ pub struct Question<'a> {
     pub settings: Option<&'a KeySettings>,
     /// What a listing asks for.
     pub listing: Listing<'a>,
+    /// What a write asks for.
+    pub writing: Writing<'a>,
     /// How the request was sent.
     pub conditions: Conditions<'a>,
 }
@@ -106,7 +110,7 @@ impl Object<'static> {
     pub const MISSING: Self = Self { owner: "", acl: None, tags: &[] };
 }
 
-/// The parameters of a listing, as sent.
+/// The parameters of a listing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Listing<'a> {
     /// `prefix`
@@ -114,11 +118,11 @@ pub struct Listing<'a> {
     /// `delimiter`
     pub delimiter: Option<&'a str>,
     /// `max-keys`
-    pub max_keys: Option<&'a str>,
+    pub max_keys: Option<u32>,
 }
 
 /// Properties of a request that policies can refer to.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct Conditions<'a> {
     /// The client's address. None if the request did not come over a network.
     pub address: Option<IpAddr>,
@@ -128,9 +132,35 @@ pub struct Conditions<'a> {
     pub is_secure: bool,
     /// How it was signed. None if it was not.
     pub signature: Option<Signature>,
-    /// Whether it creates an object. Beginning a multipart upload and uploading a part are the two uses of
-    /// `s3:PutObject` that do not.
-    pub creates_object: bool,
-    /// Its headers, including those that a signed URL has in its query.
-    pub headers: &'a HeaderMap,
+    /// How its body is protected, as [`Payload::text`](crate::Payload::text) says it.
+    pub payload: Option<&'a str>,
+    /// The `Referer` header.
+    pub referer: Option<&'a [u8]>,
+    /// The `User-Agent` header.
+    pub user_agent: Option<&'a [u8]>,
+}
+
+/// The arguments of a write. Those that its operation does not have are empty.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Writing<'a> {
+    /// Whether it only begins a multipart upload or adds a part. These uses of `s3:PutObject` create no object.
+    pub is_partial: bool,
+    /// The condition under which it takes effect.
+    pub condition: Option<&'a WriteCondition>,
+    /// The name of its canned ACL.
+    pub canned_acl: Option<&'a str>,
+    /// The grantees of each permission, such as `id=a,uri=b`: sorted, and without quotes and blanks.
+    pub grants: &'a [(Permission, String)],
+    /// The bucket and key that it copies.
+    pub copy_source: Option<(&'a str, &'a str)>,
+    /// Whether a copy replaces the metadata of its source, if the request says.
+    pub replaces_metadata: Option<bool>,
+    /// Where a website sends visitors of the object.
+    pub redirect: Option<&'a [u8]>,
+    /// The storage class of the object.
+    pub storage_class: Option<StorageClass>,
+    /// How the object is encrypted.
+    pub encryption: Option<&'a DataKeyHolder>,
+    /// Whether the storage class and the encryption are those of a multipart upload that has not been looked up.
+    pub is_upload_unknown: bool,
 }

@@ -10,7 +10,7 @@ use wire::names::{BucketName, KeyName};
 use wire::om::{Authority, DeleteKeys, Judged, LookupKey, Rejection, WriteCondition};
 
 use crate::access::gateway::Gateway;
-use crate::access::rules::{BLOCK_OF_NEW, POLICY, PUBLIC_ACCESS_BLOCK};
+use crate::access::rules::{ACL, BLOCK_OF_NEW, OWNERSHIP, POLICY, PUBLIC_ACCESS_BLOCK};
 use crate::routes::every_permission;
 use crate::testing::om::TestOm;
 use crate::testing::{ALT, Call, Signing, gateway, gateway_over};
@@ -92,7 +92,14 @@ async fn every_operation_is_open_to_those_who_have_its_permission() {
             }
             set_rules(&om, &[allow(&principal, &actions)], PublicAccessBlock::default()).await;
             let answer = Call::new(method, &uri).by(ALT).signing(signing).send(&gateway).await;
-            assert_ne!(answer.status, 403, "{method} {uri} {signing:?} {principal}: {}", answer.verdict());
+            let needs_signature =
+                uri.ends_with("?ownershipControls") || (method == "PUT" && uri.ends_with("?acl"));
+            let is_refused = needs_signature && signing == Signing::None;
+            assert_eq!(
+                answer.status == 403,
+                is_refused,
+                "{method} {uri} {signing:?} {principal}: {answer:?}"
+            );
         }
     }
 }
@@ -135,6 +142,27 @@ async fn the_next_request_on_every_gateway_sees_a_changed_grant() {
                 }
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn a_rule_that_is_not_understood_denies_until_the_owner_replaces_it() {
+    let (gateway, om) = bucket().await;
+    om.put_key("bucket", "key").await;
+    for (kind, repair) in [
+        (&POLICY, Call::new("DELETE", "/bucket?policy")),
+        (&PUBLIC_ACCESS_BLOCK, Call::new("DELETE", "/bucket?publicAccessBlock")),
+        (&OWNERSHIP, Call::new("DELETE", "/bucket?ownershipControls")),
+        (&ACL, Call::new("PUT", "/bucket?acl").header("x-amz-acl", "private")),
+    ] {
+        om.put_document("bucket", kind, b"of a newer version".to_vec()).await;
+        for method in ["GET", "DELETE"] {
+            assert_eq!(Call::new(method, "/bucket/key").send(&gateway).await.status, 403, "{kind:?}");
+        }
+        assert_eq!(repair.clone().by(ALT).send(&gateway).await.status, 403, "{kind:?}");
+
+        assert!(repair.send(&gateway).await.status.is_success(), "{kind:?}");
+        assert_eq!(Call::new("GET", "/bucket/key").send(&gateway).await.status, 200, "{kind:?}");
     }
 }
 

@@ -30,11 +30,9 @@ use crate::access::bucket_logs::{LARGE_BYTES, Lines, LogName};
 use crate::access::budget::Budget;
 use crate::access::documents::LOGGING;
 use crate::access::gateway::Gateway;
-use crate::access::operation::Role;
 use crate::access::request::RequestContext;
 use crate::body::request_body::Source;
 use crate::bucket::config::logging::{open_target, present};
-use crate::object::copy::CopySource;
 use crate::object::put::store_object;
 use crate::protocol::acl::{Draft, Named};
 use crate::protocol::error::S3Error;
@@ -60,9 +58,7 @@ pub(crate) fn records(
     let buckets = &context.gateway.buckets;
     let is_logged = |info: &Arc<BucketInfo>| info.settings.documents.contains(&LOGGING);
     let target = context.bucket_name.as_ref().and_then(|name| buckets.known(name)).filter(is_logged);
-    // Other requests can have the header too, but it means nothing there.
-    let copies = context.operation.asks.iter().any(|ask| ask.about == Role::Source);
-    let copied = copies.then(|| CopySource::of(context).ok()).flatten();
+    let copied = context.arguments.copy_source.as_ref();
     let copied = copied.and_then(|copied| Some((buckets.known(&copied.bucket).filter(is_logged)?, copied)));
     if target.is_none() && copied.is_none() {
         return Records::new();

@@ -10,8 +10,8 @@
 //!
 //! Not here: connections (see `server`), the operation of a request (see `routes`).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use auth::Payload;
 use http::request::Parts;
@@ -27,6 +27,7 @@ use crate::access::request::{Connection, RequestContext};
 use crate::body::request_body::Source;
 use crate::bucket::config::cors::CrossOrigin;
 use crate::bucket_log::{self, Records};
+use crate::protocol::arguments::Arguments;
 use crate::protocol::error::{Denial, S3Error, clip};
 use crate::protocol::query::Query;
 use crate::protocol::response::{self, Outcome, Response, X_AMZ_BUCKET_REGION};
@@ -215,6 +216,8 @@ async fn handle(
     about.operation = Some(route.operation.name);
     about.user = caller.identity().cloned();
     let bucket_name = target.bucket.as_deref().and_then(|name| BucketName::new(name).ok());
+    let headers = merged_headers.as_ref().unwrap_or(&parts.headers);
+    let arguments = Arguments::parse(route.operation.arguments, headers, &query, received_ms);
     let context = Arc::new(RequestContext {
         gateway,
         received_ms,
@@ -226,7 +229,8 @@ async fn handle(
         target,
         bucket_name,
         caller,
-        new_settings: Mutex::default(),
+        arguments,
+        resolved: Default::default(),
         findings: Arc::default(),
         witness: AtomicU64::new(0),
         version_witness: AtomicU64::new(0),

@@ -31,6 +31,8 @@ mod access;
 mod access_behaviour;
 mod access_log;
 #[cfg(test)]
+mod argument_behaviour;
+#[cfg(test)]
 mod behaviour;
 mod body;
 mod bucket;

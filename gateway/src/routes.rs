@@ -1,5 +1,5 @@
-//! The table of all S3 operations: how to recognize each, which permissions it needs, and which function
-//! handles it.
+//! The table of all S3 operations: how to recognize each, which permissions it needs, which arguments it has,
+//! and which function handles it.
 //!
 //! A request's *sub-resource* is the query parameter that selects something other than the plain bucket or
 //! object. All of S3's sub-resources are listed here, so that one that is not implemented answers 501 with
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use auth::Action;
 use http::{HeaderMap, Method};
 
-use crate::access::operation::{Ask, Operation};
+use crate::access::operation::{Ask, Effect, Operation};
 use crate::access::request::RequestContext;
 use crate::body::request_body::Source;
 use crate::bucket::config::cors::CORS;
@@ -33,6 +33,7 @@ use crate::bucket::config::{
 };
 use crate::bucket::{acl, basics, list_buckets, list_objects, list_uploads, list_versions};
 use crate::object::{copy, delete, get, list_parts, parts, post, put, settings, uploads};
+use crate::protocol::arguments::Argument;
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
 use crate::protocol::response::Outcome;
@@ -145,44 +146,54 @@ macro_rules! ask {
     ($action:ident) => {
         Ask::of(Action::$action)
     };
-    (($action:ident if $header:literal)) => {
-        Ask::with_header(Action::$action, $header)
+    (($action:ident if $effect:ident)) => {
+        Ask::of(Action::$action).only_if(Effect::$effect)
     };
     ((source $action:ident)) => {
         Ask::of_source(Action::$action)
     };
     ((each_key $action:ident)) => {
-        Ask::of_each_key(Action::$action, None)
+        Ask::of_each_key(Action::$action)
     };
-    ((each_key $action:ident if $header:literal)) => {
-        Ask::of_each_key(Action::$action, Some($header))
+    ((each_key $action:ident if $effect:ident)) => {
+        Ask::of_each_key(Action::$action).only_if(Effect::$effect)
     };
 }
 
-macro_rules! stage {
-    () => {
-        false
-    };
-    (before_authentication) => {
+/// Whether a row's mark, which comes second, is the one that comes first.
+macro_rules! is_marked {
+    (before_authentication before_authentication) => {
         true
+    };
+    (partial partial) => {
+        true
+    };
+    ($wanted:ident $(before_authentication)? $(partial)?) => {
+        false
     };
 }
 
 /// Declares rows of the form
-/// `METHOD scope "sub-resource" when .. => Operation [questions] handler(more arguments);`. If several rows
+/// `METHOD scope "sub-resource" when .. => Operation [questions] {arguments} handler(constants), mark;`. If several rows
 /// differ only in their condition, the first one that holds is used. So the unconditional row comes last.
 macro_rules! routes {
     ($(
         $method:ident $scope:ident $subresource:literal $(when $when:ident $($word:literal)+)?
-        => $name:ident [$($ask:tt)*] $($handler:ident)::+ $(($($argument:expr),+))? $(, $stage:ident)?;
+        => $name:ident [$($ask:tt)*] $({$($listed:ident)+})?
+        $($handler:ident)::+ $(($($argument:expr),+))? $(, $mark:ident)?;
     )*) => {
         &[$(Route {
             method: stringify!($method),
             scope: Scope::$scope,
             subresource: $subresource,
             when: when!($($when $($word)+)?),
-            operation: Operation { name: stringify!($name), asks: &[$(ask!($ask)),*] },
-            is_before_authentication: stage!($($stage)?),
+            operation: Operation {
+                name: stringify!($name),
+                asks: &[$(ask!($ask)),*],
+                arguments: &[$($(Argument::$listed),+)?],
+                is_partial: is_marked!(partial $($mark)?),
+            },
+            is_before_authentication: is_marked!(before_authentication $($mark)?),
             handler: |context, body| Box::pin($($handler)::+(context, body $($(, $argument)+)?)),
             #[cfg(test)]
             handler_name: stringify!($($handler)::+),
@@ -199,31 +210,31 @@ const ROUTES: &[Route] = routes! {
     GET    Service "Action" => IdentityServices [] not_built;
     POST   Service "Action" => IdentityServices [] not_built;
 
-    GET    Bucket "" when Value "list-type" "2" => ListObjectsV2 [ListBucket] list_objects::list_objects_v2;
-    GET    Bucket "" => ListObjects [ListBucket] list_objects::list_objects;
-    PUT    Bucket "" => CreateBucket [CreateBucket] basics::create_bucket;
+    GET    Bucket "" when Value "list-type" "2" => ListObjectsV2 [ListBucket] {Listing} list_objects::list_objects_v2;
+    GET    Bucket "" => ListObjects [ListBucket] {Listing} list_objects::list_objects;
+    PUT    Bucket "" => CreateBucket [CreateBucket] {Acl} basics::create_bucket;
     HEAD   Bucket "" => HeadBucket [ListBucket] basics::head_bucket;
     DELETE Bucket "" => DeleteBucket [DeleteBucket] basics::delete_bucket;
     POST   Bucket "" => PostObject [
-        PutObject (PutObjectAcl if "x-amz-acl") (PutObjectTagging if "x-amz-tagging")
-        (PutObjectRetention if "x-amz-object-lock-mode") (PutObjectLegalHold if "x-amz-object-lock-legal-hold")
-    ] post::post_object, before_authentication;
+        PutObject (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)
+        (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)
+    ] {Class Redirect Lock Tags Acl Encryption} post::post_object, before_authentication;
     OPTIONS Bucket "" => PreflightRequest [] cors::preflight, before_authentication;
 
-    GET    Object "" => GetObject [GetObject] get::get_object;
-    HEAD   Object "" => HeadObject [GetObject] get::head_object;
+    GET    Object "" => GetObject [GetObject] {Version} get::get_object;
+    HEAD   Object "" => HeadObject [GetObject] {Version} get::head_object;
     PUT    Object "" when Header "x-amz-copy-source" => CopyObject [
-        (source GetObject) PutObject (GetObject if "if-match")
-        (PutObjectAcl if "x-amz-acl") (PutObjectTagging if "x-amz-tagging")
-        (PutObjectRetention if "x-amz-object-lock-mode") (PutObjectLegalHold if "x-amz-object-lock-legal-hold")
-    ] copy::copy_object;
+        (source GetObject) PutObject (GetObject if ComparesEtag)
+        (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)
+        (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)
+    ] {CopySource Directives Condition Class Redirect Lock Acl Encryption} copy::copy_object;
     PUT    Object "" => PutObject [
-        PutObject (GetObject if "if-match") (PutObjectAcl if "x-amz-acl") (PutObjectTagging if "x-amz-tagging")
-        (PutObjectRetention if "x-amz-object-lock-mode") (PutObjectLegalHold if "x-amz-object-lock-legal-hold")
-    ] put::put_object;
+        PutObject (GetObject if ComparesEtag) (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)
+        (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)
+    ] {Condition Class Redirect Lock Tags Acl Encryption} put::put_object;
     DELETE Object "" => DeleteObject [
-        DeleteObject (GetObject if "if-match") (BypassGovernanceRetention if "x-amz-bypass-governance-retention")
-    ] delete::delete_object;
+        DeleteObject (GetObject if ComparesEtag) (BypassGovernanceRetention if Bypasses)
+    ] {Version Condition Bypass} delete::delete_object;
     OPTIONS Object "" => PreflightRequest [] cors::preflight, before_authentication;
 
     GET    Bucket "abac" => GetBucketAbac [GetBucketTagging] config::default("AbacStatus", "<Status>Disabled</Status>");
@@ -232,7 +243,7 @@ const ROUTES: &[Route] = routes! {
         config::default("AccelerateConfiguration", "");
     PUT    Bucket "accelerate" => PutBucketAccelerateConfiguration [PutAccelerateConfiguration] not_built;
     GET    Bucket "acl" => GetBucketAcl [GetBucketAcl] acl::get;
-    PUT    Bucket "acl" => PutBucketAcl [PutBucketAcl] acl::put;
+    PUT    Bucket "acl" => PutBucketAcl [PutBucketAcl] {Acl} acl::put;
     GET    Bucket "analytics" when Parameter "id" => GetBucketAnalyticsConfiguration [GetAnalyticsConfiguration]
         config::missing("NoSuchConfiguration", NO_CONFIGURATION);
     GET    Bucket "analytics" => ListBucketAnalyticsConfigurations [GetAnalyticsConfiguration]
@@ -243,8 +254,8 @@ const ROUTES: &[Route] = routes! {
     PUT    Bucket "cors" => PutBucketCors [PutBucketCORS] config::put(&CORS);
     DELETE Bucket "cors" => DeleteBucketCors [PutBucketCORS] config::delete(&CORS);
     POST   Bucket "delete" => DeleteObjects [
-        (each_key DeleteObject) (each_key BypassGovernanceRetention if "x-amz-bypass-governance-retention")
-    ] delete::delete_objects;
+        (each_key DeleteObject) (each_key GetObject if ComparesEtag) (each_key BypassGovernanceRetention if Bypasses)
+    ] {Bypass} delete::delete_objects;
     GET    Bucket "encryption" => GetBucketEncryption [GetEncryptionConfiguration] config::get(&ENCRYPTION);
     PUT    Bucket "encryption" => PutBucketEncryption [PutEncryptionConfiguration] config::put(&ENCRYPTION);
     DELETE Bucket "encryption" => DeleteBucketEncryption [PutEncryptionConfiguration] config::delete(&ENCRYPTION);
@@ -320,44 +331,44 @@ const ROUTES: &[Route] = routes! {
     GET    Bucket "uploads" => ListMultipartUploads [ListBucketMultipartUploads] list_uploads::list_multipart_uploads;
     GET    Bucket "versioning" => GetBucketVersioning [GetBucketVersioning] versioning::get;
     PUT    Bucket "versioning" => PutBucketVersioning [PutBucketVersioning] versioning::put;
-    GET    Bucket "versions" => ListObjectVersions [ListBucketVersions] list_versions::list_object_versions;
+    GET    Bucket "versions" => ListObjectVersions [ListBucketVersions] {Listing} list_versions::list_object_versions;
     GET    Bucket "website" => GetBucketWebsite [GetBucketWebsite] config::get(&WEBSITE);
     PUT    Bucket "website" => PutBucketWebsite [PutBucketWebsite] config::put(&WEBSITE);
     DELETE Bucket "website" => DeleteBucketWebsite [DeleteBucketWebsite] config::delete(&WEBSITE);
 
-    GET    Object "acl" => GetObjectAcl [GetObjectAcl] settings::get_acl;
-    PUT    Object "acl" => PutObjectAcl [PutObjectAcl] settings::put_acl;
+    GET    Object "acl" => GetObjectAcl [GetObjectAcl] {Version} settings::get_acl;
+    PUT    Object "acl" => PutObjectAcl [PutObjectAcl] {Version Acl} settings::put_acl;
     GET    Object "annotation" when Parameter "annotationName" => GetObjectAnnotation [] not_built;
     GET    Object "annotation" => ListObjectAnnotations [] not_built;
     PUT    Object "annotation" => PutObjectAnnotation [] not_built;
     DELETE Object "annotation" => DeleteObjectAnnotation [] not_built;
     PUT    Object "append" => AppendObject [] not_built;
-    GET    Object "attributes" => GetObjectAttributes [GetObject GetObjectAttributes] get::get_object_attributes;
+    GET    Object "attributes" => GetObjectAttributes [GetObject GetObjectAttributes] {Version} get::get_object_attributes;
     PUT    Object "encryption" => UpdateObjectEncryption [] not_built;
-    GET    Object "legal-hold" => GetObjectLegalHold [GetObjectLegalHold] settings::get_legal_hold;
-    PUT    Object "legal-hold" => PutObjectLegalHold [PutObjectLegalHold] settings::put_legal_hold;
+    GET    Object "legal-hold" => GetObjectLegalHold [GetObjectLegalHold] {Version} settings::get_legal_hold;
+    PUT    Object "legal-hold" => PutObjectLegalHold [PutObjectLegalHold] {Version} settings::put_legal_hold;
     PUT    Object "renameObject" => RenameObject [] not_built;
     POST   Object "restore" => RestoreObject [RestoreObject] not_built;
-    GET    Object "retention" => GetObjectRetention [GetObjectRetention] settings::get_retention;
+    GET    Object "retention" => GetObjectRetention [GetObjectRetention] {Version} settings::get_retention;
     PUT    Object "retention" => PutObjectRetention [
-        PutObjectRetention (BypassGovernanceRetention if "x-amz-bypass-governance-retention")
-    ] settings::put_retention;
+        PutObjectRetention (BypassGovernanceRetention if Bypasses)
+    ] {Version Bypass} settings::put_retention;
     POST   Object "select" => SelectObjectContent [GetObject] not_built;
-    GET    Object "tagging" => GetObjectTagging [GetObjectTagging] settings::get_tagging;
-    PUT    Object "tagging" => PutObjectTagging [PutObjectTagging] settings::put_tagging;
-    DELETE Object "tagging" => DeleteObjectTagging [DeleteObjectTagging] settings::delete_tagging;
+    GET    Object "tagging" => GetObjectTagging [GetObjectTagging] {Version} settings::get_tagging;
+    PUT    Object "tagging" => PutObjectTagging [PutObjectTagging] {Version} settings::put_tagging;
+    DELETE Object "tagging" => DeleteObjectTagging [DeleteObjectTagging] {Version} settings::delete_tagging;
     GET    Object "torrent" => GetObjectTorrent [GetObjectTorrent] not_built;
-    GET    Object "uploadId" => ListParts [ListMultipartUploadParts] list_parts::list_parts;
+    GET    Object "uploadId" => ListParts [ListMultipartUploadParts] {Upload} list_parts::list_parts;
     PUT    Object "uploadId" when Header "x-amz-copy-source"
-        => UploadPartCopy [(source GetObject) PutObject] parts::upload_part_copy;
-    PUT    Object "uploadId" => UploadPart [PutObject] parts::upload_part;
-    POST   Object "uploadId" => CompleteMultipartUpload [PutObject (GetObject if "if-match")]
+        => UploadPartCopy [(source GetObject) PutObject] {Upload CopySource} parts::upload_part_copy, partial;
+    PUT    Object "uploadId" => UploadPart [PutObject] {Upload} parts::upload_part, partial;
+    POST   Object "uploadId" => CompleteMultipartUpload [PutObject (GetObject if ComparesEtag)] {Upload Condition}
         uploads::complete_multipart_upload;
-    DELETE Object "uploadId" => AbortMultipartUpload [AbortMultipartUpload] uploads::abort_multipart_upload;
+    DELETE Object "uploadId" => AbortMultipartUpload [AbortMultipartUpload] {Upload} uploads::abort_multipart_upload;
     POST   Object "uploads" => CreateMultipartUpload [
-        PutObject (PutObjectAcl if "x-amz-acl") (PutObjectTagging if "x-amz-tagging")
-        (PutObjectRetention if "x-amz-object-lock-mode") (PutObjectLegalHold if "x-amz-object-lock-legal-hold")
-    ] uploads::create_multipart_upload;
+        PutObject (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)
+        (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)
+    ] {Class Redirect Lock Tags Acl Encryption} uploads::create_multipart_upload, partial;
 };
 
 const NO_CONFIGURATION: &str = "The specified configuration does not exist.";
@@ -457,18 +468,7 @@ fn is_unknown_subresource(name: &str, value: &str) -> bool {
 /// signed.
 #[cfg(test)]
 pub(crate) fn every_route(bucket: &str, key: &str) -> Vec<(&'static str, String, bool)> {
-    let request = |route: &Route| {
-        let path = match route.scope {
-            Scope::Service => "/".to_owned(),
-            Scope::Bucket => bucket.to_owned(),
-            Scope::Object => format!("{bucket}{key}"),
-        };
-        let uri = match route.query() {
-            query if query.is_empty() => path,
-            query => format!("{path}?{query}"),
-        };
-        (route.method, uri, !route.is_before_authentication)
-    };
+    let request = |route: &Route| (route.method, route.uri(bucket, key), !route.is_before_authentication);
     ROUTES.iter().filter(|route| route.is_plain()).map(request).collect()
 }
 
@@ -481,14 +481,39 @@ pub(crate) fn every_permission(bucket: &str, key: &str) -> Vec<(&'static str, St
         let asked =
             route.operation.asks.iter().filter(|ask| ask.about == crate::access::operation::Role::Target);
         let actions: Vec<_> =
-            asked.filter(|ask| ask.applies(&HeaderMap::new(), false)).map(|ask| ask.action.name()).collect();
+            asked.filter(|ask| **ask == Ask::of(ask.action)).map(|ask| ask.action.name()).collect();
         (is_signed && !actions.is_empty()).then_some((method, uri, actions))
     };
     requests.filter_map(asks).collect()
 }
 
+/// Returns the operation, method and URI of every row, and the header that selects it.
+#[cfg(test)]
+pub(crate) fn every_row(
+    bucket: &str,
+    key: &str,
+) -> Vec<(&'static str, &'static str, String, Option<&'static str>)> {
+    let row = |route: &Route| {
+        let header = if let When::Header(name) = route.when { Some(name) } else { None };
+        (route.operation.name, route.method, route.uri(bucket, key), header)
+    };
+    ROUTES.iter().map(row).collect()
+}
+
 #[cfg(test)]
 impl Route {
+    fn uri(&self, bucket: &str, key: &str) -> String {
+        let path = match self.scope {
+            Scope::Service => "/".to_owned(),
+            Scope::Bucket => bucket.to_owned(),
+            Scope::Object => format!("{bucket}{key}"),
+        };
+        match self.query() {
+            query if query.is_empty() => path,
+            query => format!("{path}?{query}"),
+        }
+    }
+
     fn is_plain(&self) -> bool {
         !matches!(self.when, When::Header(_))
     }

@@ -152,7 +152,7 @@ async fn a_new_bucket_takes_no_acl_that_shares_anything() {
         let shown = send(&gateway, "GET", uri, &[], "").await;
         assert_eq!(grants(&shown), [("main-id", "FULL_CONTROL")]);
         for (headers, body, expected) in [
-            (&[("x-amz-acl", "private")][..], "", "200"),
+            (&[("x-amz-acl", "private")][..], "", "400 AccessControlListNotSupported"),
             (&[("x-amz-acl", "bucket-owner-full-control")], "", "200"),
             (&[("x-amz-grant-full-control", "id=main-id")], "", "200"),
             (&[], &shown.body, "200"),

@@ -13,8 +13,8 @@
 //!
 //! Not here: the configuration (`protocol::website`), which hosts are websites (`dispatch`).
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 
 use auth::{Action, Payload};
 use http::header::{
@@ -43,7 +43,7 @@ use crate::protocol::target::{Target, parse_key};
 use crate::protocol::website::{Visit, Website, error_page, set_error};
 
 /// What a visitor does, and what the authorizer is asked about each object.
-static VISIT: Operation = Operation { name: "VisitWebsite", asks: &[Ask::of(Action::GetObject)] };
+static VISIT: Operation = Operation::plain("VisitWebsite", &[Ask::of(Action::GetObject)]);
 
 /// Answers a request to the website of `bucket`.
 pub(crate) async fn visit(
@@ -100,7 +100,8 @@ fn context_of(
         target: Target { bucket: Some(bucket), key, is_virtual_host: true },
         bucket_name: Some(name),
         caller: Caller::Anonymous(Payload::Unsigned),
-        new_settings: Mutex::default(),
+        arguments: Default::default(),
+        resolved: Default::default(),
         findings: Arc::default(),
         witness: AtomicU64::new(0),
         version_witness: AtomicU64::new(0),

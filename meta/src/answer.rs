@@ -21,8 +21,8 @@ use crate::leases::LeaderMemory;
 use crate::schema::UsageRow;
 use crate::server::{Om, unexpected};
 use crate::state::{
-    Bucket, Reply, RowsExt, Stop, block, bucket, bucket_config, condition, layout, listing, lock, multipart,
-    usage, version, version_listing,
+    Bucket, Reply, RowsExt, Stop, block, bucket, bucket_config, layout, listing, lock, multipart, usage,
+    version, version_listing,
 };
 
 /// Maximum number of rows that a listing reads without a blocking thread. This takes about 0.2 ms.
@@ -35,7 +35,7 @@ impl Om {
             let bucket = check(&view, &request.bucket).map_err(|stop| self.stop_error(stop))?;
             let old = version::current(view.as_ref(), bucket, &request.key)
                 .map_err(|error| self.store_error(&error))?;
-            condition::decide(request.condition, old.map(|old| old.head.etag))?;
+            request.condition.decide(old.map(|old| old.head.etag))?;
         }
         self.propose(request).await
     }

@@ -214,6 +214,7 @@ impl BucketRow {
             config_version: self.config_version + defaults.version,
             replication: self.replication.unwrap_or(defaults.replication),
             settings: self.settings,
+            source: None,
         }
     }
 }

@@ -306,7 +306,7 @@ PARAMETERS = [
     Row("metadata with a control character", lambda t: t.put([("x-amz-meta-a", "v\x01")]), [*BAD_HTTP, BAD_ARGUMENT, MISMATCH]),
     Row("unknown storage class", lambda t: t.put([("x-amz-storage-class", "CLAY")]), [(400, "InvalidStorageClass"), (501, "NotImplemented")]),
     Row("unknown canned acl", lambda t: t.put([("x-amz-acl", "everybody")]), [BAD_ARGUMENT, (501, "NotImplemented")]),
-    Row("If-None-Match of a tag on a write", lambda t: t.put([("If-None-Match", '"abc"')]), [(501, "NotImplemented")]),
+    Row("If-None-Match of too many tags on a write", lambda t: t.put([("If-None-Match", ",".join(["0" * 32] * 101))]), [BAD_ARGUMENT]),
     Row("both conditions on a write", lambda t: t.put([("If-None-Match", "*"), ("If-Match", "*")]), [BAD_REQUEST, BAD_ARGUMENT, (501, "NotImplemented"), (412, "PreconditionFailed"), (404, "NoSuchKey")]),
     Row("copy directive unknown", lambda t: t.ask("PUT", t.key, [("x-amz-copy-source", f"{t.bucket}/a"), ("x-amz-metadata-directive", "MIX")]), [BAD_ARGUMENT]),
     Row("SSE", lambda t: t.put([("x-amz-server-side-encryption", "ROT13")]), [(400, "InvalidArgument")]),

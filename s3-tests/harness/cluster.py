@@ -44,6 +44,7 @@ ONE_PROCESS_ONLY = [
     ("::test_an_unknown_key_names_the_nearest", "starts `ferrozone server` without a cluster's files"),
     ("::test_a_wrong_value_is_refused", "starts `ferrozone server` without a cluster's files"),
     ("::test_a_lock_that_ended_in_a_jump_of_the_clock", "changes the clock file of the one OM; several voters compare their clocks"),
+    ("::test_a_bucket_link_is_judged", "makes links with `ferrozone sh`, which finds the one server by its data directory"),
     ("::test_a_move_loses_nothing", "makes a link with `ferrozone sh`, which finds the one server by its data directory"),
     ("::test_two_servers_on_one_directory_are_refused", "starts a second server on the data of the first"),
     ("::test_a_directory_that_cannot_be_made_is_refused", "starts `ferrozone server` without a cluster's files"),

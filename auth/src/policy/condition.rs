@@ -106,7 +106,8 @@ impl Condition {
                 "A condition key with several values needs the operator ForAllValues or ForAnyValue",
             ));
         }
-        let test = Test::parse(kind, wanted, has_variables).ok_or_else(|| match kind {
+        let wanted: Vec<String> = wanted.iter().map(|text| key.canonical(text)).collect();
+        let test = Test::parse(kind, &wanted, has_variables).ok_or_else(|| match kind {
             Operator::Address => PolicyError::new("Invalid IP address in Conditions"),
             _ => PolicyError::new(format!("Invalid value in Conditions for operator {operator}")),
         })?;
@@ -197,8 +198,8 @@ impl Operator {
 }
 
 impl Test {
-    fn parse(operator: Operator, wanted: &[&str], has_variables: bool) -> Option<Self> {
-        fn all<T>(wanted: &[&str], parse: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
+    fn parse(operator: Operator, wanted: &[String], has_variables: bool) -> Option<Self> {
+        fn all<T>(wanted: &[String], parse: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
             wanted.iter().map(|text| parse(text)).collect()
         }
         Some(match operator {

@@ -2,26 +2,24 @@
 //!
 //! A key exists only for the actions for which AWS's Service Authorization Reference lists it. Otherwise
 //! `GET /bucket/secret?prefix=public/` would fulfil the condition that a listing has the prefix `public/`.
-//! Each key has one source: the connection, the verified signature, a header that S3 defines, or what the
-//! gateway has read of the request and the object. No client can add a key or change another one.
+//! Each key has one source: the connection, the verified signature, a parsed argument of the operation, or
+//! the object. No client can add a key or change another one.
 //!
 //! Some keys describe services that do not exist here, such as VPC endpoints and organizations. They are
 //! known but never have a value, as on AWS for a request from outside.
 //!
 //! Not here: how values are compared (see `condition`).
 
-use http::HeaderName;
-use wire::om::RetentionMode;
+use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKeyHolder, Permission, RetentionMode, WriteCondition};
 
 use super::value::Value;
 use crate::action::{Action, ActionSet};
 use crate::question::{Question, Requester};
-use crate::uri;
 use crate::verified::Scheme;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// What a listing without `max-keys` means.
-const MAX_KEYS_DEFAULT: &str = "1000";
+const MAX_KEYS_DEFAULT: u32 = 1000;
 
 /// Keys that never have a value.
 const ABSENT: [&str; 23] = [
@@ -137,7 +135,18 @@ enum Fact {
     TlsVersion,
     CurrentTime,
     EpochTime,
-    Header(HeaderName),
+    Referer,
+    UserAgent,
+    IfMatch,
+    IfNoneMatch,
+    CannedAcl,
+    StorageClass,
+    MetadataDirective,
+    Encryption,
+    EncryptionKey,
+    CustomerAlgorithm,
+    Redirect,
+    Grant(Permission),
     UserId,
     UserArn,
     UserType,
@@ -183,7 +192,6 @@ impl Key {
         let lower = name.to_ascii_lowercase();
         let everywhere = |fact| (fact, ActionSet::default().complement());
         let only = |fact, actions: &[Action]| (fact, ActionSet::of(|action| actions.contains(&action)));
-        let header = |name: &'static str| Fact::Header(HeaderName::from_static(name));
         let (fact, actions) = match lower.as_str() {
             "aws:currenttime" => everywhere(Fact::CurrentTime),
             "aws:epochtime" => everywhere(Fact::EpochTime),
@@ -192,13 +200,13 @@ impl Key {
             "aws:principalisawsservice" | "aws:viaawsservice" => everywhere(Fact::IsService),
             "aws:principalservicename" => everywhere(Fact::ServiceName),
             "aws:principaltype" => everywhere(Fact::UserType),
-            "aws:referer" => everywhere(header("referer")),
+            "aws:referer" => everywhere(Fact::Referer),
             "aws:resourceaccount" | "s3:resourceaccount" => everywhere(Fact::Owner),
             "aws:securetransport" => everywhere(Fact::SecureTransport),
             "aws:sourceaccount" => everywhere(Fact::SourceAccount),
             "aws:sourcearn" => everywhere(Fact::SourceArn),
             "aws:sourceip" => everywhere(Fact::Address),
-            "aws:useragent" => everywhere(header("user-agent")),
+            "aws:useragent" => everywhere(Fact::UserAgent),
             "s3:authtype" => everywhere(Fact::AuthType),
             "s3:signatureage" => everywhere(Fact::SignatureAge),
             "s3:signatureversion" => everywhere(Fact::SignatureVersion),
@@ -210,8 +218,8 @@ impl Key {
             "s3:versionid" => {
                 (Fact::VersionId, ActionSet::of(|action| action.name().contains("ObjectVersion")))
             }
-            "s3:if-match" => only(header("if-match"), &[Action::DeleteObject, Action::PutObject]),
-            "s3:if-none-match" => only(header("if-none-match"), &[Action::PutObject]),
+            "s3:if-match" => only(Fact::IfMatch, &[Action::DeleteObject, Action::PutObject]),
+            "s3:if-none-match" => only(Fact::IfNoneMatch, &[Action::PutObject]),
             "s3:object-lock-legal-hold" => {
                 only(Fact::LegalHold, &[Action::PutObject, Action::PutObjectLegalHold])
             }
@@ -224,23 +232,19 @@ impl Key {
             }
             "s3:objectcreationoperation" => only(Fact::CreatesObject, &[Action::PutObject]),
             "s3:requestobjecttagkeys" => only(Fact::NewTagKeys, &SETS_TAGS),
-            "s3:x-amz-acl" => only(header("x-amz-acl"), &SETS_ACL),
-            "s3:x-amz-grant-full-control" => only(header("x-amz-grant-full-control"), &SETS_ACL),
-            "s3:x-amz-grant-read" => only(header("x-amz-grant-read"), &SETS_ACL),
-            "s3:x-amz-grant-read-acp" => only(header("x-amz-grant-read-acp"), &SETS_ACL),
-            "s3:x-amz-grant-write" => only(header("x-amz-grant-write"), &SETS_ACL),
-            "s3:x-amz-grant-write-acp" => only(header("x-amz-grant-write-acp"), &SETS_ACL),
-            "s3:x-amz-storage-class" => only(header("x-amz-storage-class"), &SETS_CLASS),
+            "s3:x-amz-acl" => only(Fact::CannedAcl, &SETS_ACL),
+            "s3:x-amz-grant-full-control" => only(Fact::Grant(Permission::FullControl), &SETS_ACL),
+            "s3:x-amz-grant-read" => only(Fact::Grant(Permission::Read), &SETS_ACL),
+            "s3:x-amz-grant-read-acp" => only(Fact::Grant(Permission::ReadAcp), &SETS_ACL),
+            "s3:x-amz-grant-write" => only(Fact::Grant(Permission::Write), &SETS_ACL),
+            "s3:x-amz-grant-write-acp" => only(Fact::Grant(Permission::WriteAcp), &SETS_ACL),
+            "s3:x-amz-storage-class" => only(Fact::StorageClass, &SETS_CLASS),
             "s3:x-amz-copy-source" => only(Fact::CopySource, &WRITES),
-            "s3:x-amz-metadata-directive" => only(header("x-amz-metadata-directive"), &WRITES),
-            "s3:x-amz-server-side-encryption" => only(header("x-amz-server-side-encryption"), &WRITES),
-            "s3:x-amz-server-side-encryption-aws-kms-key-id" => {
-                only(header("x-amz-server-side-encryption-aws-kms-key-id"), &WRITES)
-            }
-            "s3:x-amz-server-side-encryption-customer-algorithm" => {
-                only(header("x-amz-server-side-encryption-customer-algorithm"), &WRITES)
-            }
-            "s3:x-amz-website-redirect-location" => only(header("x-amz-website-redirect-location"), &WRITES),
+            "s3:x-amz-metadata-directive" => only(Fact::MetadataDirective, &WRITES),
+            "s3:x-amz-server-side-encryption" => only(Fact::Encryption, &WRITES),
+            "s3:x-amz-server-side-encryption-aws-kms-key-id" => only(Fact::EncryptionKey, &WRITES),
+            "s3:x-amz-server-side-encryption-customer-algorithm" => only(Fact::CustomerAlgorithm, &WRITES),
+            "s3:x-amz-website-redirect-location" => only(Fact::Redirect, &WRITES),
             absent if ABSENT.contains(&absent) => everywhere(Fact::Nothing),
             _ => {
                 let (family, _) = lower.split_once('/')?;
@@ -289,11 +293,39 @@ impl Key {
         )
     }
 
+    fn is_of_upload(&self) -> bool {
+        matches!(
+            self.fact,
+            Fact::StorageClass | Fact::Encryption | Fact::EncryptionKey | Fact::CustomerAlgorithm
+        )
+    }
+
+    /// Returns a value of a policy in the one spelling that the key's values have in requests.
+    pub(super) fn canonical(&self, wanted: &str) -> String {
+        match self.fact {
+            Fact::IfMatch => wanted.replace('"', ""),
+            Fact::Grant(_) => {
+                let bare = wanted.replace(['"', ' '], "");
+                let grantee = |text: &str| match text.split_once('=') {
+                    Some((kind, name)) => {
+                        format!("{}={name}", kind.to_ascii_lowercase().replace("address", "Address"))
+                    }
+                    None => text.to_owned(),
+                };
+                let mut grantees: Vec<String> = bare.split(',').map(grantee).collect();
+                grantees.sort_unstable();
+                grantees.join(",")
+            }
+            _ => wanted.to_owned(),
+        }
+    }
+
     /// Returns whether the question does not say yet what the value is.
     pub(super) fn is_unknown(&self, context: &Context<'_>) -> bool {
         let Context { question, .. } = context;
         let is_missing = (question.object.is_none() && self.is_of_existing_object())
-            || (question.settings.is_none() && self.is_of_settings());
+            || (question.settings.is_none() && self.is_of_settings())
+            || (question.writing.is_upload_unknown && self.is_of_upload());
         is_missing && self.actions.contains(question.action)
     }
 
@@ -316,11 +348,9 @@ impl Key {
     }
 
     fn value<'a>(&self, question: &'a Question<'a>, owner: Option<&'a str>) -> Option<Value<'a>> {
-        let conditions = &question.conditions;
+        let Question { conditions, writing, .. } = question;
         // A value that is no text still counts, or a client could make it unseen.
-        let text = |name: &HeaderName| {
-            conditions.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()))
-        };
+        let text = |bytes: &'a [u8]| Value::Text(String::from_utf8_lossy(bytes));
         let user_id = question.requester.user_id();
         let source = match question.requester {
             Requester::LogDelivery(source) => Some(source),
@@ -337,7 +367,43 @@ impl Key {
             Fact::TlsVersion => return None,
             Fact::CurrentTime => Value::Time(seconds(conditions.time_ms)),
             Fact::EpochTime => Value::Number(seconds(conditions.time_ms) as f64),
-            Fact::Header(name) => Value::Text(text(name)?),
+            Fact::Referer => text(conditions.referer?),
+            Fact::UserAgent => text(conditions.user_agent?),
+            Fact::IfMatch => match writing.condition? {
+                WriteCondition::IfMatch(etag) => Value::Text(etag.to_string().into()),
+                WriteCondition::IfPresent | WriteCondition::IfNoneMatch { must_exist: true, .. } => {
+                    Value::of_text("*")
+                }
+                _ => return None,
+            },
+            // Policies demand this key so that nothing is overwritten. A list of ETags does not promise that.
+            Fact::IfNoneMatch => match writing.condition? {
+                WriteCondition::IfAbsent => Value::of_text("*"),
+                _ => return None,
+            },
+            Fact::CannedAcl => Value::of_text(writing.canned_acl?),
+            Fact::Grant(wanted) => {
+                Value::of_text(&writing.grants.iter().find(|(permission, _)| permission == wanted)?.1)
+            }
+            Fact::StorageClass => Value::of_text(writing.storage_class?.name()),
+            Fact::MetadataDirective => {
+                Value::of_text(if writing.replaces_metadata? { "REPLACE" } else { "COPY" })
+            }
+            Fact::Redirect => text(writing.redirect?),
+            Fact::Encryption => match writing.encryption? {
+                DataKeyHolder::Cluster => Value::of_text("AES256"),
+                DataKeyHolder::Named { .. } => Value::of_text("aws:kms"),
+                DataKeyHolder::Customer => return None,
+            },
+            // Naming the default key is the same as naming none.
+            Fact::EncryptionKey => match writing.encryption? {
+                DataKeyHolder::Named { key, .. } if key != CLUSTER_ENCRYPTION_KEY => Value::of_text(key),
+                _ => return None,
+            },
+            Fact::CustomerAlgorithm => match writing.encryption? {
+                DataKeyHolder::Customer => Value::of_text("AES256"),
+                _ => return None,
+            },
             Fact::UserId => Value::of_text(user_id?),
             Fact::UserArn => {
                 let id = user_id?;
@@ -365,22 +431,16 @@ impl Key {
             Fact::SignatureAge => {
                 Value::Number(conditions.time_ms.saturating_sub(conditions.signature?.signed_ms?) as f64)
             }
-            // A signed URL without the parameter does not sign the body.
-            Fact::PayloadHash => {
-                let header = text(&HeaderName::from_static(crate::parse::X_AMZ_CONTENT_SHA256));
-                Value::Text(header.or(conditions.signature.map(|_| "UNSIGNED-PAYLOAD".into()))?)
-            }
+            Fact::PayloadHash => Value::of_text(conditions.payload?),
             Fact::Prefix => Value::of_text(question.listing.prefix?),
             Fact::Delimiter => Value::of_text(question.listing.delimiter?),
-            Fact::MaxKeys => {
-                let given = question.listing.max_keys.filter(|text| !text.is_empty());
-                Value::of_text(given.unwrap_or(MAX_KEYS_DEFAULT))
-            }
+            Fact::MaxKeys => Value::Number(question.listing.max_keys.unwrap_or(MAX_KEYS_DEFAULT).into()),
             Fact::VersionId => Value::of_text(question.version_id?),
             Fact::CopySource => {
-                Value::Text(copy_source(&text(&HeaderName::from_static("x-amz-copy-source"))?).into())
+                let (bucket, key) = writing.copy_source?;
+                Value::Text(format!("{bucket}/{key}").into())
             }
-            Fact::CreatesObject => Value::Bool(conditions.creates_object),
+            Fact::CreatesObject => Value::Bool(!writing.is_partial),
             Fact::LockMode => Value::of_text(match retention?.mode {
                 RetentionMode::Governance => "GOVERNANCE",
                 RetentionMode::Compliance => "COMPLIANCE",
@@ -409,15 +469,6 @@ fn tag<'a>(tags: &'a [(String, String)], key: &str) -> Option<Value<'a>> {
     let exact = tags.iter().find(|(other, _)| other == key);
     let found = exact.or_else(|| tags.iter().find(|(other, _)| other.eq_ignore_ascii_case(key)));
     found.map(|(_, value)| Value::of_text(value))
-}
-
-/// Returns `bucket/key` from the header `x-amz-copy-source`, decoded, without the leading slash and the
-/// version. So every way to name a source gives the same text.
-fn copy_source(header: &str) -> String {
-    let path = header.split_once("?versionId=").map_or(header, |(path, _)| path);
-    let bytes: Vec<u8> = uri::decoded_value(path).collect();
-    let bytes = bytes.strip_prefix(b"/").unwrap_or(&bytes);
-    String::from_utf8_lossy(bytes).into_owned()
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ use statement::{Match, Statement};
 /// A bucket policy.
 #[derive(Debug, Clone)]
 pub struct Policy {
+    bucket: String,
     statements: Vec<Statement>,
     is_public: bool,
 }
@@ -50,7 +51,12 @@ impl Policy {
     pub fn parse(document: &[u8], bucket: &str) -> Result<Self, PolicyError> {
         let statements = parse::parse(document, bucket)?;
         let is_public = statements.iter().any(Statement::is_public);
-        Ok(Self { statements, is_public })
+        Ok(Self { bucket: bucket.to_owned(), statements, is_public })
+    }
+
+    /// Returns the name of the bucket that the policy was parsed for.
+    pub(crate) fn bucket(&self) -> &str {
+        &self.bucket
     }
 
     /// Returns whether the policy is public by AWS's definition: whether it allows access to more than fixed

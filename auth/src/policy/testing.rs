@@ -2,13 +2,14 @@
 
 use std::net::Ipv4Addr;
 
-use http::{HeaderMap, HeaderValue};
-use wire::om::{KeySettings, Retention, RetentionMode};
+use wire::om::{
+    DataKeyHolder, KeySettings, Permission, Retention, RetentionMode, StorageClass, WriteCondition,
+};
 
 use super::key::Context;
 use crate::action::Action;
 use crate::identity::Identity;
-use crate::question::{Conditions, Listing, Object, Question, Requester};
+use crate::question::{Conditions, Listing, Object, Question, Requester, Writing};
 use crate::verified::{Scheme, Signature};
 
 /// 2013-05-24T00:00:00Z
@@ -24,20 +25,6 @@ fn tags(tags: &[(&str, &str)]) -> Vec<(String, String)> {
 
 /// Returns a question whose user has the id `us*r`.
 pub(crate) fn question(action: Action) -> Question<'static> {
-    let headers = [
-        ("referer", "http://example.org/"),
-        ("user-agent", "curl"),
-        ("if-none-match", "*"),
-        ("x-amz-acl", "private"),
-        ("x-amz-grant-read", "id=reader"),
-        ("x-amz-copy-source", "/source/a%20b+c?versionId=1"),
-        ("x-amz-server-side-encryption", "AES256"),
-        ("x-amz-storage-class", "STANDARD"),
-    ];
-    let headers: HeaderMap = headers
-        .into_iter()
-        .map(|(name, value)| (http::HeaderName::from_static(name), HeaderValue::from_static(value)))
-        .collect();
     Question {
         requester: Requester::User(leak(Identity {
             access_key: "AK".to_owned(),
@@ -64,14 +51,24 @@ pub(crate) fn question(action: Action) -> Question<'static> {
             acl: None,
         })),
         listing: Listing { prefix: Some("home/"), delimiter: Some("/"), max_keys: None },
+        writing: Writing {
+            condition: Some(&WriteCondition::IfAbsent),
+            canned_acl: Some("private"),
+            grants: leak([(Permission::Read, "id=reader".to_owned())]).as_slice(),
+            copy_source: Some(("source", "a b c")),
+            storage_class: Some(StorageClass::Standard),
+            encryption: Some(&DataKeyHolder::Cluster),
+            ..Writing::default()
+        },
         conditions: Conditions {
             // As a socket for both protocols shows an IPv4 client.
             address: Some(Ipv4Addr::new(192, 0, 2, 1).to_ipv6_mapped().into()),
             time_ms: NOW_MS,
             is_secure: true,
             signature: Some(Signature { scheme: Scheme::QueryV4, signed_ms: Some(NOW_MS - 5_000) }),
-            creates_object: true,
-            headers: leak(headers),
+            payload: Some("UNSIGNED-PAYLOAD"),
+            referer: Some(b"http://example.org/"),
+            user_agent: Some(b"curl"),
         },
     }
 }

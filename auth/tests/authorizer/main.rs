@@ -12,13 +12,12 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use auth::{
     Acl, Action, Conditions, Grantee, Identity, Listing, Object, Ownership, Permission, Policy,
-    PublicAccessBlock, Question, Reason, Requester, Rules, Verdict, authorize,
+    PublicAccessBlock, Question, Reason, Requester, Rules, Verdict, Writing, authorize,
 };
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::{Value, json};
-use wire::om::{KeySettings, Retention, RetentionMode};
+use wire::om::{DataKeyHolder, KeySettings, Retention, RetentionMode};
 
 /// Of 1,000,000 questions, each operator and each kind of rule decides at least this many.
 const DECIDED_MIN: usize = 1_000;
@@ -178,7 +177,8 @@ struct Case {
     action: Action,
     key: Option<&'static str>,
     version_id: Option<&'static str>,
-    headers: HeaderMap,
+    /// The values of some condition keys.
+    sent: BTreeMap<&'static str, &'static str>,
     prefix: Option<&'static str>,
     max_keys: Option<&'static str>,
     settings: KeySettings,
@@ -225,18 +225,18 @@ impl Case {
         let is_secure = dice.percent(50);
         set("aws:SecureTransport", &[&is_secure.to_string()]);
 
-        let mut headers = HeaderMap::new();
-        for (name, key, sent, value) in [
-            ("referer", "aws:Referer", "http://a/", "http://a/"),
-            ("referer", "aws:Referer", "http://b/?", "http://b/?"),
-            ("x-amz-acl", "s3:x-amz-acl", "private", "private"),
-            ("x-amz-acl", "s3:x-amz-acl", "public-read", "public-read"),
-            ("x-amz-copy-source", "s3:x-amz-copy-source", "/source/a%20b?versionId=x", "source/a b"),
-            ("x-amz-copy-source", "s3:x-amz-copy-source", "source/%63", "source/c"),
-            ("x-amz-server-side-encryption", "s3:x-amz-server-side-encryption", "AES256", "AES256"),
+        let mut sent = BTreeMap::new();
+        for (key, value) in [
+            ("aws:Referer", "http://a/"),
+            ("aws:Referer", "http://b/?"),
+            ("s3:x-amz-acl", "private"),
+            ("s3:x-amz-acl", "public-read"),
+            ("s3:x-amz-copy-source", "source/a b"),
+            ("s3:x-amz-copy-source", "source/c"),
+            ("s3:x-amz-server-side-encryption", "AES256"),
         ] {
             if dice.percent(40) {
-                headers.insert(HeaderName::from_static(name), HeaderValue::from_static(sent));
+                sent.insert(key, value);
                 set(key, &[value]);
             }
         }
@@ -317,7 +317,7 @@ impl Case {
             action,
             key,
             version_id,
-            headers,
+            sent,
             prefix,
             max_keys,
             settings: KeySettings { tags, retention, legal_hold: None, acl: None },
@@ -346,18 +346,31 @@ impl Case {
             version_id: self.version_id,
             object: is_complete.then_some(object),
             settings: is_complete.then_some(&self.settings),
-            listing: Listing { prefix: self.prefix, delimiter: None, max_keys: self.max_keys },
+            listing: Listing {
+                prefix: self.prefix,
+                delimiter: None,
+                max_keys: self.max_keys.and_then(|text| text.parse().ok()),
+            },
+            writing: Writing {
+                canned_acl: self.sent.get("s3:x-amz-acl").copied(),
+                copy_source: self.sent.get("s3:x-amz-copy-source").and_then(|source| source.split_once('/')),
+                encryption: self
+                    .sent
+                    .get("s3:x-amz-server-side-encryption")
+                    .and(Some(&DataKeyHolder::Cluster)),
+                ..Writing::default()
+            },
             conditions: Conditions {
                 address: Some(self.address),
                 time_ms: self.time_ms,
                 is_secure: self.is_secure,
-                signature: None,
-                creates_object: true,
-                headers: &self.headers,
+                referer: self.sent.get("aws:Referer").map(|text| text.as_bytes()),
+                ..Conditions::default()
             },
         };
         let has_acls = self.bucket.are_acls_enabled;
         let rules = Rules {
+            has_unknown_rule: false,
             owner: Some("owner"),
             policy: self.policy.as_ref(),
             acl: Some(&self.acl),

@@ -125,7 +125,7 @@ impl RequestContext {
 
     /// Returns the ACL that the request's headers ask for.
     pub(crate) async fn acl_of_headers(&self) -> Result<Option<NewAcl>, S3Error> {
-        match acl::of_headers(self.headers())? {
+        match self.arguments.acl.clone() {
             Some(draft) => Ok(Some(self.gateway.complete(draft).await?)),
             None => Ok(None),
         }
@@ -186,13 +186,27 @@ impl RequestContext {
     }
 }
 
+fn acls_not_supported() -> S3Error {
+    S3Error::bad_request("AccessControlListNotSupported", "The bucket does not allow ACLs")
+}
+
 impl BucketRules {
+    /// Refuses a canned ACL in PutBucketAcl or PutObjectAcl if ACLs do not count. Success would suggest that `private` has
+    /// closed what a policy has opened. Full control for the bucket's owner is accepted in every form, because it is true.
+    pub(crate) fn check_acl_change(&self, wanted: &NewAcl) -> Result<(), S3Error> {
+        match wanted {
+            NewAcl::Canned(canned) if !self.has_acls() && *canned != acl::Canned::BucketOwnerFullControl => {
+                Err(acls_not_supported())
+            }
+            NewAcl::Canned(_) | NewAcl::Grants(_) => Ok(()),
+        }
+    }
+
     /// Refuses an ACL of the bucket or an object in it that the rules do not allow. None is the private one.
     pub(crate) fn check_acl(&self, acl: Option<&Acl>) -> Result<(), S3Error> {
         let Some(acl) = acl else { return Ok(()) };
         if !self.has_acls() {
-            let message = "The bucket does not allow ACLs";
-            return Err(S3Error::bad_request("AccessControlListNotSupported", message));
+            return Err(acls_not_supported());
         }
         if acl.is_public() && self.block().block_public_acls {
             return Err(S3Error::blocked("public access control lists (ACLs)", "BlockPublicAcls"));

@@ -7,8 +7,8 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex as StdMutex};
 
 use auth::{Action, LoggedBucket};
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -39,7 +39,7 @@ const BUCKET_BYTES_MAX: usize = 4 << 20;
 const BYTES_MAX: usize = 16 << 20;
 
 /// Writes a log. The authorizer is asked whether the target's rules permit it to the service that delivers logs.
-static DELIVERY: Operation = Operation { name: "DeliverAccessLog", asks: &[Ask::of(Action::PutObject)] };
+static DELIVERY: Operation = Operation::plain("DeliverAccessLog", &[Ask::of(Action::PutObject)]);
 
 /// A bucket and the day (UTC) of the requests. AWS never puts requests of two days into one log.
 pub(crate) type LogName = (BucketId, UnixMs);
@@ -142,7 +142,8 @@ impl RequestContext {
         parts.method = Method::PUT;
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-        let source = LoggedBucket { name: source.name.as_str().to_owned(), owner: source.owner.id.0.clone() };
+        let source =
+            LoggedBucket { name: source.source_name().as_str().to_owned(), owner: source.owner.id.0.clone() };
         Arc::new(Self {
             gateway: gateway.clone(),
             received_ms: wire::clock::now_ms(),
@@ -159,7 +160,8 @@ impl RequestContext {
             },
             bucket_name: Some(target.clone()),
             caller: Caller::LogDelivery(source),
-            new_settings: StdMutex::default(),
+            arguments: Default::default(),
+            resolved: Default::default(),
             findings: Arc::default(),
             witness: AtomicU64::new(0),
             version_witness: AtomicU64::new(0),
@@ -184,6 +186,7 @@ mod tests {
             config_version: 1,
             replication: Replication::One,
             settings: Default::default(),
+            source: None,
         }
     }
 

@@ -11,21 +11,35 @@ use client::service::{CallError, GatewayService};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use wire::clock::{self, UnixMs};
 use wire::gateway::{AccessDecision, CheckAccess, GatewayReply, GatewayRequest};
-use wire::om::{Authority, FindUsers, KeySettings, LookupKey, Rejection, UserId, UserName};
+use wire::om::{Authority, FindUsers, LookupKey, Rejection, UserId, UserName};
 
 use crate::access::gateway::Gateway;
+use crate::access::operation::Ask;
 use crate::access::permission::{DECISIONS_MAX, object_of};
-use crate::protocol::error::S3Error;
+use crate::protocol::arguments::{Argument, Arguments};
+use crate::protocol::encryption::Wish;
 use crate::protocol::ids::version_name;
-use crate::protocol::{lock, tags};
+use crate::protocol::query::Query;
+
+/// The arguments that the headers of a question can have.
+const ARGUMENTS: &[Argument] = &[
+    Argument::Condition,
+    Argument::Acl,
+    Argument::Tags,
+    Argument::Lock,
+    Argument::Class,
+    Argument::Encryption,
+    Argument::Redirect,
+    Argument::CopySource,
+    Argument::Directives,
+];
 
 /// A question whose parts were checked.
 struct Checked {
     user: Option<Identity>,
     action: Action,
     headers: HeaderMap,
-    /// The tags and so on that the headers set of an object.
-    settings: KeySettings,
+    arguments: Arguments,
     now_ms: UnixMs,
 }
 
@@ -53,10 +67,20 @@ impl Gateway {
         let checked = Checked {
             user: self.find_user(check.user.as_deref()).await?,
             action: action_of(check)?,
-            settings: settings_of(&headers, now_ms).map_err(|error| invalid(error.message))?,
+            arguments: Arguments::parse(ARGUMENTS, &headers, &Query::default(), now_ms),
             headers,
             now_ms,
         };
+        checked.arguments.check().map_err(|error| invalid(error.message))?;
+
+        let needs_signature = Ask::of(checked.action).needs_signature()
+            || checked.arguments.copy_source.is_some()
+            || matches!(checked.arguments.encryption, Some(Wish::Named { .. }));
+        if checked.user.is_none() && needs_signature {
+            let why = "anonymous requests may not do this, whatever the rules say".to_owned();
+            return Ok(AccessDecision { is_allowed: false, why });
+        }
+
         for _ in 1..DECISIONS_MAX {
             match self.decide(check, &checked).await {
                 // Somebody has just changed the configuration.
@@ -85,6 +109,7 @@ impl Gateway {
     async fn decide(&self, check: &CheckAccess, checked: &Checked) -> Result<AccessDecision, CallError> {
         let is_of_object = checked.action.scope() == Scope::Object;
         let key = check.key.as_ref().map(|key| key.as_str());
+        let payload = checked.headers.get("x-amz-content-sha256").and_then(|value| value.to_str().ok());
         let mut question = Question {
             requester: checked.user.as_ref().map_or(Requester::Anonymous, Requester::User),
             action: checked.action,
@@ -92,7 +117,8 @@ impl Gateway {
             key: key.filter(|_| is_of_object),
             version_id: check.version_id.as_deref(),
             object: None,
-            settings: Some(&checked.settings),
+            settings: Some(&checked.arguments.settings),
+            writing: checked.arguments.writing(),
             listing: Listing { prefix: key.filter(|_| !is_of_object), ..Listing::default() },
             conditions: Conditions {
                 address: check.address,
@@ -102,8 +128,9 @@ impl Gateway {
                     .user
                     .as_ref()
                     .map(|_| Signature { scheme: Scheme::HeaderV4, signed_ms: Some(checked.now_ms) }),
-                creates_object: true,
-                headers: &checked.headers,
+                payload: payload.or(checked.user.as_ref().map(|_| "UNSIGNED-PAYLOAD")),
+                referer: checked.headers.get("referer").map(HeaderValue::as_bytes),
+                user_agent: checked.headers.get("user-agent").map(HeaderValue::as_bytes),
             },
         };
         let Some(bucket) = &check.bucket else {
@@ -117,7 +144,7 @@ impl Gateway {
         else {
             return Ok(decision(&question, &rules, ""));
         };
-        if matches!(checked.action, Action::AbortMultipartUpload | Action::ListMultipartUploadParts) {
+        if Ask::of(checked.action).is_about_upload() {
             question.object = Some(Object::MISSING);
             return Ok(decision(&question, &rules, "; whoever began an upload may do it with that upload"));
         }
@@ -177,9 +204,4 @@ fn headers_of(pairs: &[(String, String)]) -> Result<HeaderMap, CallError> {
         headers.try_append(name, value).map_err(|_| invalid("there are too many headers"))?;
     }
     Ok(headers)
-}
-
-fn settings_of(headers: &HeaderMap, now_ms: UnixMs) -> Result<KeySettings, S3Error> {
-    let (retention, legal_hold) = lock::of_headers(headers, now_ms)?;
-    Ok(KeySettings { tags: tags::of_headers(headers)?, retention, legal_hold, acl: None })
 }

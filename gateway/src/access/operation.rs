@@ -1,9 +1,11 @@
-//! Describes an operation to the rest of the gateway: its name and the permissions that it needs.
+//! Describes an operation to the rest of the gateway: its name, its arguments and the permissions that it needs.
 //!
 //! Not here: the table of all operations (`routes`), the permission checks (see `permission`).
 
 use auth::{Action, Scope};
-use http::{HeaderMap, HeaderName};
+use wire::om::{KeySettings, WriteCondition};
+
+use crate::protocol::arguments::{Argument, Arguments};
 
 /// An S3 operation.
 #[derive(Debug, PartialEq, Eq)]
@@ -12,6 +14,34 @@ pub(crate) struct Operation {
     pub(crate) name: &'static str,
     /// The questions that each request asks the authorizer.
     pub(crate) asks: &'static [Ask],
+    /// The values of a request that the authorizer and the handler get.
+    pub(crate) arguments: &'static [Argument],
+    /// Whether it only begins a multipart upload or adds a part, and so creates no object.
+    pub(crate) is_partial: bool,
+}
+
+impl Operation {
+    /// Returns an operation without arguments.
+    pub(crate) const fn plain(name: &'static str, asks: &'static [Ask]) -> Self {
+        Self { name, asks, arguments: &[], is_partial: false }
+    }
+
+    /// Whether the operation has this argument.
+    pub(crate) fn has(&self, argument: Argument) -> bool {
+        self.arguments.contains(&argument)
+    }
+}
+
+/// Something that a request can do in addition to its operation, and that needs a further permission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
+    SetsAcl,
+    SetsTags,
+    SetsRetention,
+    SetsLegalHold,
+    Bypasses,
+    /// Its condition tells the caller something about the existing object.
+    ComparesEtag,
 }
 
 /// A question to the authorizer. The names of bucket and key are added for each request, which makes an
@@ -22,9 +52,8 @@ pub(crate) struct Ask {
     pub(crate) action: Action,
     /// The kind of resource that the question is about.
     pub(crate) about: Role,
-    /// The question is asked only of requests with this header. `x-amz-acl` stands also for the headers with single
-    /// grants.
-    header: Option<&'static str>,
+    /// The question is asked only of requests with this effect.
+    effect: Option<Effect>,
 }
 
 /// How a request uses a resource.
@@ -47,39 +76,59 @@ impl Ask {
             Scope::Service => Role::Service,
             Scope::Bucket | Scope::Object => Role::Target,
         };
-        Self { action, about, header: None }
+        Self { action, about, effect: None }
     }
 
     /// Asks about the source of a copy.
     pub(crate) const fn of_source(action: Action) -> Self {
-        Self { action, about: Role::Source, header: None }
+        Self { action, about: Role::Source, effect: None }
     }
 
-    /// Asks about each key in the body, if the request has the header, if one is given.
-    pub(crate) const fn of_each_key(action: Action, header: Option<&'static str>) -> Self {
-        Self { action, about: Role::EachKey, header }
+    /// Asks about each key in the body.
+    pub(crate) const fn of_each_key(action: Action) -> Self {
+        Self { action, about: Role::EachKey, effect: None }
     }
 
-    /// Asks about the target if the request has this header.
-    pub(crate) const fn with_header(action: Action, header: &'static str) -> Self {
-        Self { action, about: Role::Target, header: Some(header) }
+    /// Asks only if the request has this effect.
+    pub(crate) const fn only_if(self, effect: Effect) -> Self {
+        Self { effect: Some(effect), ..self }
     }
 
-    /// Whether a request with these headers needs this question. A copy can set tags without a header.
-    pub(crate) fn applies(&self, headers: &HeaderMap, sets_tags: bool) -> bool {
-        let is_grant = |name: &HeaderName| name.as_str().starts_with("x-amz-grant-");
-        self.header.is_none_or(|header| match (self.action, headers.get(header)) {
-            (Action::BypassGovernanceRetention, Some(value)) => {
-                value.as_bytes().eq_ignore_ascii_case(b"true")
-            }
-            (_, Some(_)) => true,
-            (Action::PutObjectTagging, None) => sets_tags,
-            (_, None) => header == "x-amz-acl" && headers.keys().any(is_grant),
+    /// Whether a request needs this question. `settings` can come from the source of a copy, and `condition` from a body.
+    pub(crate) fn applies(
+        &self,
+        arguments: &Arguments,
+        settings: &KeySettings,
+        condition: &WriteCondition,
+    ) -> bool {
+        self.effect.is_none_or(|effect| match effect {
+            Effect::SetsAcl => arguments.acl.is_some(),
+            Effect::SetsTags => !settings.tags.is_empty(),
+            Effect::SetsRetention => settings.retention.is_some(),
+            Effect::SetsLegalHold => settings.legal_hold.is_some(),
+            Effect::Bypasses => arguments.bypasses_governance,
+            Effect::ComparesEtag => !matches!(condition, WriteCondition::None | WriteCondition::IfAbsent),
         })
     }
 
     /// Whether the question is about the object that the request creates, and not about an existing one.
     pub(crate) fn is_about_new_object(&self) -> bool {
-        self.header.is_some() && !matches!(self.action, Action::BypassGovernanceRetention | Action::GetObject)
+        !matches!(self.effect, None | Some(Effect::Bypasses | Effect::ComparesEtag))
+    }
+
+    /// Whether the question is about a multipart upload, and not about the object with its key.
+    pub(crate) fn is_about_upload(&self) -> bool {
+        matches!(self.action, Action::AbortMultipartUpload | Action::ListMultipartUploadParts)
+    }
+
+    /// Whether anonymous callers are refused whatever the rules say, as on AWS. They may still upload an object with an ACL.
+    pub(crate) fn needs_signature(&self) -> bool {
+        match self.action {
+            Action::PutBucketAcl
+            | Action::GetBucketOwnershipControls
+            | Action::PutBucketOwnershipControls => true,
+            Action::PutObjectAcl | Action::PutObjectVersionAcl => !self.is_about_new_object(),
+            _ => self.about == Role::Source,
+        }
     }
 }

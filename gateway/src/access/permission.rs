@@ -25,7 +25,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use auth::{Action, Listing, Object, Ownership, Question, Reason, Requester, Rules, Verdict};
+use auth::{Action, Listing, Object, Ownership, Question, Reason, Requester, Rules, Verdict, Writing};
 use client::service::CallError;
 use quick_cache::sync::Cache;
 use tokio::time::Instant;
@@ -33,8 +33,8 @@ use wire::checksum::Etag;
 use wire::limits::BUCKET_CURRENT;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    Authority, BucketInfo, BucketRef, GetBucket, GetUpload, Judged, KeyInfo, KeySettings, LookupKey,
-    Rejection,
+    Authority, BucketInfo, BucketRef, GetBucket, GetUpload, Judged, KeyInfo, LookupKey, Rejection,
+    WriteCondition,
 };
 
 use crate::access::authentication::{Caller, Signed, User, authenticate, fetch_signing_key};
@@ -43,8 +43,9 @@ use crate::access::lookups::Lookups;
 use crate::access::operation::{Ask, Role};
 use crate::access::request::RequestContext;
 use crate::access::rules::BucketRules;
+use crate::protocol::arguments::Argument;
 use crate::protocol::error::{S3Error, clip};
-use crate::protocol::ids::{upload_id, version_name};
+use crate::protocol::ids::version_name;
 
 /// Maximum number of cached bucket configurations.
 const BUCKETS_MAX: usize = 100_000;
@@ -52,9 +53,6 @@ const BUCKETS_MAX: usize = 100_000;
 /// uses newer data, so more would be needed only if somebody changed the bucket faster than the gateway can
 /// ask.
 pub(super) const DECISIONS_MAX: usize = 4;
-/// What a request sets of an object if its headers and body say nothing.
-static NOTHING_SET: KeySettings =
-    KeySettings { tags: Vec::new(), retention: None, legal_hold: None, acl: None };
 
 /// The cache of bucket configurations.
 pub(crate) struct Buckets {
@@ -87,6 +85,17 @@ impl Buckets {
     /// Caches a configuration that OM returned. `asked` is the time when the call began.
     pub(crate) fn learn(&self, info: Arc<BucketInfo>, asked: Instant) {
         self.known.insert(info.name.clone(), KnownBucket { info, asked });
+    }
+
+    /// Caches the configuration in a `StaleBucket` rejection. That does not say where a link leads, so a bucket with another
+    /// id than the cached one must be looked up.
+    fn update(&self, info: &BucketInfo, asked: Instant) {
+        match self.known(&info.name).filter(|known| known.id == info.id) {
+            Some(known) => {
+                self.learn(Arc::new(BucketInfo { source: known.source.clone(), ..info.clone() }), asked)
+            }
+            None => self.forget(&info.name),
+        }
     }
 
     /// Records that OM accepted this configuration as current in a call that began at `asked`.
@@ -153,17 +162,21 @@ pub(crate) struct Subject<'a> {
     pub(crate) bucket: &'a BucketName,
     key: Option<&'a str>,
     version_id: Option<&'a str>,
+    condition: &'a WriteCondition,
 }
+
+/// A key in the list of a request's body, with its version id and its condition.
+pub(crate) type ListedKey<'a> = (&'a str, Option<&'a str>, &'a WriteCondition);
 
 impl<'a> Subject<'a> {
     /// The source of a copy.
     pub(crate) fn source(bucket: &'a BucketName, key: &'a str, version_id: Option<&'a str>) -> Self {
-        Self { role: Role::Source, bucket, key: Some(key), version_id }
+        Self { role: Role::Source, bucket, key: Some(key), version_id, condition: &WriteCondition::None }
     }
 
     /// A key in the list of the request's body.
-    fn of_list(bucket: &'a BucketName, key: &'a str, version_id: Option<&'a str>) -> Self {
-        Self { role: Role::EachKey, bucket, key: Some(key), version_id }
+    fn of_list(bucket: &'a BucketName, (key, version_id, condition): ListedKey<'a>) -> Self {
+        Self { role: Role::EachKey, bucket, key: Some(key), version_id, condition }
     }
 }
 
@@ -233,13 +246,22 @@ impl RequestContext {
             role: Role::Target,
             bucket: self.bucket_name()?,
             key: self.target.key.as_ref().map(|key| key.as_str()),
-            version_id: self.query.get("versionId"),
+            version_id: self.arguments.version_id.as_deref(),
+            condition: &self.arguments.condition,
         })
     }
 
     /// Refuses a request that its sender may not make, before anything else is checked or read. What may depend on the object
-    /// or on the body is decided later.
+    /// or on the body is decided later. Then refuses invalid arguments, so no handler sees them.
     pub(crate) async fn authorize_early(&self) -> Result<(), S3Error> {
+        self.authorize_head().await?;
+        if self.operation.asks.iter().any(Ask::needs_signature) {
+            self.user()?;
+        }
+        self.arguments.check()
+    }
+
+    async fn authorize_head(&self) -> Result<(), S3Error> {
         let asks = self.operation.asks;
         if asks.iter().any(|ask| ask.about == Role::Service) {
             return self.authorize_service();
@@ -417,9 +439,10 @@ impl RequestContext {
         rules: &Rules<'_>,
     ) -> Result<bool, S3Error> {
         let mut needs_object = false;
-        let sets_tags = self.told_settings().is_some_and(|settings| !settings.tags.is_empty());
+        let told = self.told_settings();
+        let settings = told.as_deref().unwrap_or(&self.arguments.settings);
         for ask in self.operation.asks {
-            if ask.about != subject.role || !ask.applies(self.headers(), sets_tags) {
+            if ask.about != subject.role || !ask.applies(&self.arguments, settings, subject.condition) {
                 continue;
             }
             needs_object |= self.ask(ask, Some(subject), object, is_final, rules)?;
@@ -444,6 +467,7 @@ impl RequestContext {
             Requester::Anonymous | Requester::LogDelivery(_) => Some(Object::MISSING),
         };
         let told = self.told_settings();
+        let are_settings_known = is_final || self.operation.has(Argument::Tags);
         let question = Question {
             requester,
             action: if version_id.is_some() { ask.action.on_version() } else { ask.action },
@@ -451,12 +475,9 @@ impl RequestContext {
             key: subject.and_then(|subject| subject.key),
             version_id,
             object,
-            settings: told.as_deref().or_else(|| is_final.then_some(&NOTHING_SET)),
-            listing: Listing {
-                prefix: self.query.get("prefix"),
-                delimiter: self.query.get("delimiter"),
-                max_keys: self.query.get("max-keys"),
-            },
+            settings: told.as_deref().or(are_settings_known.then_some(&self.arguments.settings)),
+            listing: self.arguments.listing(),
+            writing: Writing { condition: subject.map(|subject| subject.condition), ..self.writing() },
             conditions: self.conditions(),
         };
         let verdict = match auth::authorize(&question, rules) {
@@ -485,6 +506,8 @@ impl RequestContext {
                 }
                 Ok(false)
             }
+            // Nothing can be written to an upload that is not in progress. A repeated Complete gets its first answer again.
+            Verdict::NeedsObject if ask.action == Action::PutObject && self.is_upload_missing() => Ok(false),
             Verdict::NeedsObject => Ok(true),
             Verdict::Denied(Reason::OnlyBucketOwner(_)) => {
                 Err(S3Error::method_not_allowed(self.parts.method.as_str(), "BUCKETPOLICY"))
@@ -504,8 +527,9 @@ impl RequestContext {
             key: subject.key,
             version_id: None,
             object: None,
-            settings: Some(&NOTHING_SET),
+            settings: Some(&self.arguments.settings),
             listing: Listing::default(),
+            writing: Writing::default(),
             conditions: self.conditions(),
         };
         auth::may_learn_absence(&question, &rules.of_owner(owner))
@@ -573,9 +597,8 @@ impl RequestContext {
         let session = &self.gateway.session;
         let key = KeyName::new(subject.key.unwrap_or_default()).map_err(S3Error::from)?;
         let reference = bucket.reference.clone();
-        let upload = self.query.get("uploadId").filter(|_| subject.role == Role::Target);
-        if let Some(upload) = upload {
-            let request = GetUpload { bucket: reference, key, upload: upload_id(upload) };
+        if self.operation.asks.iter().any(Ask::is_about_upload) {
+            let request = GetUpload { bucket: reference, key, upload: self.arguments.upload };
             let owner = match session.call(request).await {
                 Ok(found) => found.initiator().id.0.clone(),
                 Err(CallError::Rejected(Rejection::NoSuchUpload)) => String::new(),
@@ -604,16 +627,16 @@ impl RequestContext {
         Ok(bucket)
     }
 
-    /// Checks permission for each key of an operation on many keys, given as (key, version id). Returns the
+    /// Checks permission for each key of an operation on many keys. Returns the
     /// bucket that was used, and for each key a refusal or the object by which it was permitted, if that mattered.
     pub(crate) async fn permit_keys(
         &self,
         mut bucket: Bucket,
-        keys: &[(&str, Option<&str>)],
+        keys: &[ListedKey<'_>],
     ) -> Result<(Bucket, Vec<Result<Option<JudgedObject>, S3Error>>), Interrupted> {
         let judge = |bucket: &Bucket| -> Vec<Result<bool, S3Error>> {
             let (name, rules) = (&bucket.info.name, bucket.rules.of_owner(&bucket.info.owner.id.0));
-            let subjects = keys.iter().map(|(key, version_id)| Subject::of_list(name, key, *version_id));
+            let subjects = keys.iter().map(|key| Subject::of_list(name, *key));
             subjects.map(|subject| self.judge(subject, None, true, &rules)).collect()
         };
         let mut verdicts = judge(&bucket);
@@ -626,15 +649,13 @@ impl RequestContext {
             }
         }
         let mut permitted = Vec::with_capacity(keys.len());
-        for ((key, version_id), verdict) in keys.iter().zip(verdicts) {
+        for (key, verdict) in keys.iter().zip(verdicts) {
             permitted.push(match verdict {
                 Err(refusal) => Err(refusal),
                 Ok(false) => Ok(None),
                 Ok(true) => {
                     let unsettled = Bucket { needs_object: true, ..bucket.clone() };
-                    match self
-                        .authorize_by_object(Subject::of_list(&bucket.info.name, key, *version_id), unsettled)
-                        .await
+                    match self.authorize_by_object(Subject::of_list(&bucket.info.name, *key), unsettled).await
                     {
                         Ok(settled) => Ok(settled.judged),
                         Err(Interrupted::Refused(refusal)) => Err(refusal),
@@ -723,7 +744,7 @@ impl RequestContext {
         let Interrupted::Call(CallError::Rejected(rejection)) = interrupted else { return Ok(false) };
         match rejection {
             Rejection::StaleBucket(info) => {
-                self.gateway.buckets.learn(Arc::new(info.as_ref().clone()), asked);
+                self.gateway.buckets.update(info, asked);
                 Ok(info.name == *name)
             }
             Rejection::StaleAccess { .. } => {

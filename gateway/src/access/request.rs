@@ -5,22 +5,23 @@
 use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use auth::{Conditions, Identity, Signature};
+use auth::{Conditions, Identity, Payload, Signature, Writing};
 use client::http::Standing;
 use client::http::tls::TlsSession;
 use http::header::{REFERER, USER_AGENT};
 use http::request::Parts;
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use tracing::Instrument;
 use wire::clock::UnixMs;
 use wire::names::{BucketName, KeyName};
-use wire::om::{KeySettings, UserId, UserInfo};
+use wire::om::{BucketInfo, DataKeyHolder, KeySettings, StorageClass, UploadInfo, UserId, UserInfo};
 
 use crate::access::authentication::{Caller, User};
 use crate::access::gateway::Gateway;
 use crate::access::operation::Operation;
+use crate::protocol::arguments::{Argument, Arguments};
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
 use crate::protocol::target::Target;
@@ -66,6 +67,17 @@ pub(crate) struct DeletedKey {
     pub(crate) outcome: Option<(StatusCode, Option<&'static str>)>,
 }
 
+/// What permission depends on and the head of a request does not say. Its handler finds it out.
+#[derive(Default)]
+pub(crate) struct Resolved {
+    /// See [`RequestContext::sets`].
+    settings: Mutex<Option<Arc<KeySettings>>>,
+    /// See [`RequestContext::continues`].
+    upload: OnceLock<Option<(StorageClass, Option<DataKeyHolder>)>>,
+    /// See [`RequestContext::copies_from`].
+    source_bucket: OnceLock<BucketName>,
+}
+
 /// An authenticated request. It is shared by reference count, so work that outlives the connection can keep
 /// it.
 pub(crate) struct RequestContext {
@@ -89,8 +101,10 @@ pub(crate) struct RequestContext {
     pub(crate) bucket_name: Option<BucketName>,
     /// Who sent it.
     pub(crate) caller: Caller,
-    /// The tags and so on that the request sets, once its handler knows them.
-    pub(crate) new_settings: Mutex<Option<Arc<KeySettings>>>,
+    /// The values of its head that permission can depend on. Handlers must take them from here.
+    pub(crate) arguments: Arguments,
+    /// What its handler has told the authorizer.
+    pub(crate) resolved: Resolved,
     /// For the access log. Requests that stand for one another share them.
     pub(crate) findings: Arc<Mutex<Findings>>,
     /// See [`Self::witness`]. 0 while it is not known.
@@ -111,6 +125,8 @@ impl RequestContext {
                 headers.insert(name, value.clone());
             }
         }
+        let arguments =
+            Arguments::parse(self.operation.arguments, &headers, &Query::default(), self.received_ms);
         Self {
             gateway: self.gateway.clone(),
             received_ms: self.received_ms,
@@ -123,7 +139,8 @@ impl RequestContext {
             target: Target { key: Some(key), ..self.target.clone() },
             bucket_name: self.bucket_name.clone(),
             caller,
-            new_settings: Mutex::default(),
+            arguments,
+            resolved: Resolved::default(),
             findings: self.findings.clone(),
             witness: AtomicU64::new(0),
             version_witness: AtomicU64::new(0),
@@ -143,25 +160,66 @@ impl RequestContext {
 
     /// Returns the facts about the request that policies can refer to.
     pub(super) fn conditions(&self) -> Conditions<'_> {
+        let (signature, payload) = (self.caller.signature(), self.caller.payload());
         Conditions {
             address: self.connection.address,
             time_ms: self.received_ms,
             is_secure: self.connection.is_secure,
-            signature: self.caller.signature(),
-            creates_object: !self.query.has("uploads") && !self.query.has("partNumber"),
-            headers: self.headers(),
+            signature,
+            payload: (signature.is_some() || *payload != Payload::Unsigned).then(|| payload.text()),
+            referer: self.headers().get(REFERER).map(HeaderValue::as_bytes),
+            user_agent: self.headers().get(USER_AGENT).map(HeaderValue::as_bytes),
         }
     }
 
-    /// Tells the authorizer which tags and so on the request sets. Policies can refer to them, so a handler calls this before
-    /// the call to OM that sets them.
+    /// Returns what the request writes, as far as it is known by now.
+    pub(super) fn writing(&self) -> Writing<'_> {
+        let mut writing = Writing { is_partial: self.operation.is_partial, ..self.arguments.writing() };
+
+        if let Some(Some((class, encryption))) = self.resolved.upload.get() {
+            // Most uploads of the default class have named none.
+            writing.storage_class = Some(*class).filter(|class| *class != StorageClass::default());
+            writing.encryption = encryption.as_ref();
+        } else {
+            writing.is_upload_unknown = self.operation.has(Argument::Upload);
+        }
+
+        if let (Some((bucket, _)), Some(source)) =
+            (&mut writing.copy_source, self.resolved.source_bucket.get())
+        {
+            *bucket = source.as_str();
+        }
+        writing
+    }
+
+    /// Tells the authorizer which multipart upload the request continues, or that there is no such upload in progress.
+    pub(crate) fn continues(&self, upload: Option<&UploadInfo>) {
+        let holder =
+            |upload: &UploadInfo| upload.encryption.as_ref().map(|encryption| encryption.holder.clone());
+        self.resolved.upload.get_or_init(|| upload.map(|upload| (upload.storage_class, holder(upload))));
+    }
+
+    /// Whether [`Self::continues`] was told that the upload is not in progress.
+    pub(super) fn is_upload_missing(&self) -> bool {
+        matches!(self.resolved.upload.get(), Some(None))
+    }
+
+    /// Tells the authorizer which bucket a copy reads, because the request may name a link to it.
+    pub(crate) fn copies_from(&self, bucket: &BucketInfo) {
+        if let Some(source) = &bucket.source {
+            self.resolved.source_bucket.get_or_init(|| source.clone());
+        }
+    }
+
+    /// Tells the authorizer which tags and so on the request sets by its body or by the source of a copy. Policies can refer
+    /// to them, so a handler calls this before the call to OM that sets them.
     pub(crate) fn sets(&self, settings: KeySettings) {
-        *self.new_settings.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(settings));
+        *self.resolved.settings.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(settings));
     }
 
     /// Returns what [`Self::sets`] was told last.
     pub(super) fn told_settings(&self) -> Option<Arc<KeySettings>> {
-        self.new_settings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.resolved.settings.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Notes something for the access log.

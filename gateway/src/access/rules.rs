@@ -48,6 +48,8 @@ pub(crate) struct BucketRules {
     pub(crate) ownership: Option<Ownership>,
     /// Its block of public access.
     pub(crate) block: Option<PublicAccessBlock>,
+    /// Whether one of the documents is not understood, for example because a newer program wrote it.
+    has_unknown_rule: bool,
 }
 
 /// The rules of a bucket on which none were set.
@@ -57,6 +59,7 @@ static RULES_OF_NEW: LazyLock<Arc<BucketRules>> = LazyLock::new(|| {
         acl: None,
         ownership: Some(Ownership::BucketOwnerEnforced),
         block: Some(BLOCK_OF_NEW),
+        has_unknown_rule: false,
     })
 });
 
@@ -79,6 +82,7 @@ impl BucketRules {
             acl: self.acl.as_ref(),
             ownership: self.ownership(),
             block: self.block(),
+            has_unknown_rule: self.has_unknown_rule,
         }
     }
 }
@@ -88,8 +92,7 @@ const CACHE_BYTES: usize = 64 << 20;
 /// Approximate size of the compiled form of a policy, in multiples of its text.
 const COMPILED_SIZE: usize = 12;
 
-/// The cache of rules, by bucket, version of its configuration, and name. A link to the bucket has another name, to which
-/// the bucket's policy does not apply.
+/// The cache of rules, by bucket, version of its configuration, and name. The name matters for a policy that names a link.
 pub(super) struct KnownRules {
     known: ByteCache<(BucketId, u64, BucketName), Arc<BucketRules>>,
 }
@@ -120,38 +123,38 @@ impl Gateway {
         )?;
         let texts = [&policy, &acl].into_iter().flatten();
         let bytes = 1024 + COMPILED_SIZE * texts.map(Bytes::len).sum::<usize>();
-        let rules = match parse(info, policy, acl, ownership, block) {
-            Some(rules) => Arc::new(rules),
-            None => {
-                // An older program may read what a newer one wrote. Then only the bucket's owner has access.
-                tracing::error!(bucket = %info.name, "the bucket's access rules are not understood");
-                RULES_OF_NEW.clone()
-            }
-        };
+        let rules = Arc::new(parse(info, policy, acl, ownership, block));
+        if rules.has_unknown_rule {
+            tracing::error!(bucket = %info.name, "the bucket's access rules are not understood");
+        }
         self.rules.known.insert(name, rules.clone(), bytes);
         Ok(rules)
     }
 }
 
-/// Returns None if a document is not understood.
+/// Parses the documents. One that is not understood is left out, and closes the bucket.
 fn parse(
     info: &BucketInfo,
     policy: Option<Bytes>,
     acl: Option<Bytes>,
     ownership: Option<Bytes>,
     block: Option<Bytes>,
-) -> Option<BucketRules> {
-    fn decode<T: DeserializeOwned>(document: Option<Bytes>) -> Option<Option<T>> {
-        document.map_or(Some(None), |document| message_pack::decode(&document).ok().map(Some))
+) -> BucketRules {
+    fn decode<T: DeserializeOwned>(document: Option<Bytes>, has_failed: &mut bool) -> Option<T> {
+        message_pack::decode(&document?).inspect_err(|_| *has_failed = true).ok()
     }
-    let policy = match policy {
-        Some(text) => Some(Policy::parse(&text, info.name.as_str()).ok()?),
-        None => None,
-    };
-    Some(BucketRules {
+
+    let mut has_unknown_rule = false;
+    let policy = policy.and_then(|text| {
+        // Earlier versions stored a policy with the name of the link through which it was set. It still holds for that link.
+        let parse = |name: &BucketName| Policy::parse(&text, name.as_str());
+        parse(info.source_name()).or_else(|_| parse(&info.name)).inspect_err(|_| has_unknown_rule = true).ok()
+    });
+    BucketRules {
         policy,
-        acl: decode(acl)?,
-        ownership: decode(ownership)?.unwrap_or(RULES_OF_NEW.ownership),
-        block: decode(block)?.unwrap_or(RULES_OF_NEW.block),
-    })
+        acl: decode(acl, &mut has_unknown_rule),
+        ownership: decode(ownership, &mut has_unknown_rule).unwrap_or(RULES_OF_NEW.ownership),
+        block: decode(block, &mut has_unknown_rule).unwrap_or(RULES_OF_NEW.block),
+        has_unknown_rule,
+    }
 }

@@ -35,6 +35,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let wanted = context.acl_of_request(&body, &bucket.info.owner.id).await?;
     let decide = move |bucket: &Bucket| {
+        bucket.rules.check_acl_change(&wanted)?;
         let acl = wanted.of_bucket(&bucket.info.owner.id);
         bucket.rules.check_acl(acl.as_ref())?;
         Ok(acl.as_ref().map(document))

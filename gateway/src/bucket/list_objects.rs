@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use client::service::CallError;
+use wire::limits::LIST_ENTRIES_MAX;
 use wire::om::{KeyHead, KeyPage, ListItem, ListKeys};
 
 use crate::access::acl::Owners;
@@ -13,7 +14,7 @@ use crate::access::request::RequestContext;
 use crate::body::request_body::Source;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{read_token, write_token};
-use crate::protocol::listing::{Encoding, name_parameter, page_size, place_after};
+use crate::protocol::listing::{Encoding, name_parameter, place_after};
 use crate::protocol::response::{self, Outcome};
 use crate::protocol::xml::XmlWriter;
 
@@ -30,12 +31,12 @@ pub(super) struct Parameters {
 
 impl Parameters {
     pub(super) fn of(context: &RequestContext) -> Result<Self, S3Error> {
-        let query = &context.query;
+        let (query, arguments) = (&context.query, &context.arguments);
         Ok(Self {
-            prefix: name_parameter(query, "prefix")?,
-            delimiter: name_parameter(query, "delimiter")?,
+            prefix: arguments.prefix.clone().unwrap_or_default(),
+            delimiter: arguments.delimiter.clone().unwrap_or_default(),
             encoding: Encoding::of(query)?,
-            max: page_size(query, "max-keys")?,
+            max: arguments.max_keys.unwrap_or(LIST_ENTRIES_MAX),
         })
     }
 

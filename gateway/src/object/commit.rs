@@ -14,7 +14,6 @@ use wire::checksum::{Checksum, ChecksumKind, Etag};
 use wire::clock::UnixMs;
 use wire::om::{
     BucketInfo, CommitKey, Encryption, KeyAttributes, KeyCommitted, KeySettings, StorageClass, VersionName,
-    WriteCondition,
 };
 
 use crate::access::acl::NewAccess;
@@ -30,7 +29,6 @@ use crate::protocol::ids::version_id;
 
 /// Everything about a new key except its bytes.
 pub(crate) struct NewKey {
-    pub(crate) condition: WriteCondition,
     pub(crate) storage_class: StorageClass,
     pub(crate) replication: Replication,
     pub(crate) attributes: KeyAttributes,
@@ -82,7 +80,7 @@ pub(crate) async fn commit_object(
                 context: write,
                 bucket: bucket.reference.clone(),
                 key: key.clone(),
-                condition: new.condition,
+                condition: context_ref.arguments.condition.clone(),
                 owner: owner.id.clone(),
                 size: body_ref.size,
                 etag,

@@ -13,14 +13,12 @@ use std::sync::Arc;
 use auth::Action;
 use client::service::CallError;
 use http::{HeaderMap, HeaderName};
-use percent_encoding::percent_decode_str;
 use wire::block::Replication;
 use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 use wire::limits::PUT_BYTES_MAX;
-use wire::names::{BucketName, KeyName};
 use wire::om::{
     BucketRef, CopyKey, CopyOptions, DataKey, Encryption, KeyAttributes, KeyFound, KeyInfo, KeySettings,
-    LookupKey, Rejection, Retention, StorageClass, VersionName, WriteCondition,
+    LookupKey, Rejection, Retention, StorageClass, VersionName,
 };
 
 use crate::access::permission::{Bucket, Interrupted, Subject};
@@ -35,20 +33,18 @@ use crate::object::put::{check_before_body, refuse_parameters};
 use crate::object::version::VERSION_ID;
 use crate::protocol::acl::NewAcl;
 use crate::protocol::checksum::{self, parse_algorithm};
-use crate::protocol::conditions::write_condition;
+use crate::protocol::copy_source::{COPY_SOURCE_HEADER, CopySource};
 use crate::protocol::encryption::{KeyOf, Wish, show as show_encryption};
 use crate::protocol::error::S3Error;
 use crate::protocol::headers;
 use crate::protocol::ids::{check_version_id, version_id, version_name};
-use crate::protocol::lock;
 use crate::protocol::read_conditions::{COPY_SOURCE, Verdict};
 use crate::protocol::response::{self, Outcome};
-use crate::protocol::tags::{self, Tag};
+use crate::protocol::tags::Tag;
 use crate::protocol::xml::XmlWriter;
 
 /// Maximum number of attempts. A copy starts again if its source was overwritten meanwhile.
 const ATTEMPTS_MAX: usize = 5;
-const COPY_SOURCE_HEADER: &str = "x-amz-copy-source";
 
 /// CopyObject.
 pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: Source) -> Outcome {
@@ -66,7 +62,7 @@ pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: Source) -> 
     for _ in 0..ATTEMPTS_MAX {
         let (bucket, found) = read_source(context, &source, Some(0)).await?;
         permit_tags(context, &source, &bucket, &found.info, &wanted)?;
-        check_before_body(context, wanted.condition).await?;
+        check_before_body(context).await?;
         let size = found.info.head.size;
         let too_large = || {
             S3Error::invalid_request(format!(
@@ -130,21 +126,14 @@ fn permit_tags(
     Ok(())
 }
 
-/// The object that a copy reads.
-#[derive(Clone)]
-pub(crate) struct CopySource {
-    pub(crate) bucket: BucketName,
-    pub(crate) key: KeyName,
-    /// The version id that the request names. None: the current version.
-    version: Option<String>,
-}
-
 impl CopySource {
-    /// Reads `x-amz-copy-source`: `bucket/key`, with an optional leading slash and an optional `?versionId=`.
-    /// It is encoded once, like a query, so a `+` is a space.
+    /// Returns the source of a request whose route has one.
     pub(crate) fn of(context: &RequestContext) -> Result<Self, S3Error> {
-        let text = context.header(COPY_SOURCE_HEADER).unwrap_or("");
-        Self::parse(text)
+        context
+            .arguments
+            .copy_source
+            .clone()
+            .ok_or_else(|| S3Error::invalid_request("The request names no copy source."))
     }
 
     /// Returns the version id that the request names.
@@ -177,35 +166,6 @@ impl CopySource {
         };
         refusal.into()
     }
-
-    fn parse(text: &str) -> Result<Self, S3Error> {
-        let refuse = |why: &str| S3Error::invalid_argument(why, COPY_SOURCE_HEADER, text);
-        if text.starts_with("arn:") {
-            return Err(S3Error::not_implemented("a copy from an access point"));
-        }
-        // The signature covers the header with several blanks in a row folded into one, so it does not
-        // protect their number.
-        if text.contains('\t') || text.contains("  ") {
-            return Err(refuse("Copy Source must be URL-encoded: write blanks as %20."));
-        }
-        // Split off the version before decoding, because a key may contain an encoded question mark.
-        let (path, version) = match text.split_once("?versionId=") {
-            Some((path, version)) => (path, Some(version)),
-            None => (text, None),
-        };
-        let decoded = percent_decode_str(&path.replace('+', " ")).collect::<Vec<u8>>();
-        let decoded = decoded.strip_prefix(b"/").unwrap_or(&decoded);
-        let Some(slash) = decoded.iter().position(|byte| *byte == b'/') else {
-            return Err(refuse("Copy Source must mention the source bucket and key: sourcebucket/sourcekey"));
-        };
-        let (bucket, key) = (&decoded[..slash], &decoded[slash + 1..]);
-        if bucket.is_empty() || key.is_empty() {
-            return Err(refuse("Copy Source must mention the source bucket and key: sourcebucket/sourcekey"));
-        }
-        let bucket = std::str::from_utf8(bucket).map_err(|_| refuse("The source bucket is no text."))?;
-        let key = KeyName::from_bytes(key)?;
-        Ok(Self { bucket: BucketName::new(bucket)?, key, version: version.map(str::to_owned) })
-    }
 }
 
 /// Looks up the version to copy, with its bucket. Fails if the caller may not read it or its conditions do not hold.
@@ -229,6 +189,7 @@ pub(crate) async fn read_source(
     };
     let found = context.with_object_of(source.subject(), look_up).await;
     let (bucket, found) = found?;
+    context.copies_from(&bucket.info);
     let head = &found.info.head;
     context.found(|log| log.size = Some(head.size));
     match COPY_SOURCE.decide(context.headers(), head.etag, head.modified_ms, context.received_ms) {
@@ -257,7 +218,6 @@ pub(crate) fn set_source_version(headers: &mut HeaderMap, bucket: &Bucket, info:
 
 /// What the request asks the copy to be.
 struct Wanted {
-    condition: WriteCondition,
     /// None keeps the source's attributes, apart from the redirect.
     attributes: Option<KeyAttributes>,
     /// The redirect of a website. That of the source is not copied.
@@ -280,37 +240,19 @@ struct Wanted {
 
 impl Wanted {
     fn of(context: &RequestContext) -> Result<Self, S3Error> {
-        let headers = context.headers();
-        let given = headers::attributes(headers)?;
+        let arguments = &context.arguments;
+        let given = headers::attributes(context.headers(), arguments.redirect.as_deref())?;
         let redirect = given.website_redirect.clone();
-        let attributes = match context.header("x-amz-metadata-directive") {
-            None | Some("COPY") => None,
-            Some("REPLACE") => Some(given),
-            Some(other) => {
-                return Err(S3Error::invalid_argument(
-                    "Unknown metadata directive.",
-                    "x-amz-metadata-directive",
-                    other,
-                ));
-            }
-        };
-        let tags = match context.header("x-amz-tagging-directive") {
-            None | Some("COPY") => None,
-            Some("REPLACE") => Some(tags::of_headers(headers)?),
-            Some(other) => {
-                let message = "Unknown tagging directive.";
-                return Err(S3Error::invalid_argument(message, "x-amz-tagging-directive", other));
-            }
-        };
-        let (retention, legal_hold) = lock::of_headers(headers, context.received_ms)?;
-        let storage_class = headers::storage_class(headers)?;
+        let attributes = (arguments.replaces_metadata == Some(true)).then_some(given);
+        let tags = arguments.replaces_tags.then(|| arguments.settings.tags.clone());
+        let KeySettings { retention, legal_hold, .. } = arguments.settings;
+        let storage_class = arguments.storage_class.unwrap_or_default();
         let algorithm = context.header("x-amz-checksum-algorithm").map(parse_algorithm).transpose()?;
         Ok(Self {
-            condition: write_condition(headers)?,
             attributes,
             redirect,
             storage_class,
-            names_storage_class: headers.contains_key("x-amz-storage-class"),
+            names_storage_class: arguments.storage_class.is_some(),
             // Set once the bucket is known.
             replication: Replication::One,
             algorithm,
@@ -402,7 +344,7 @@ async fn shared_encryption(
     wanted: &Wanted,
 ) -> Result<Option<Encryption>, Interrupted> {
     // An older version comes back as it was stored. This needs no key.
-    if wanted.is_restored(source) && Wish::of_headers(context.headers())?.is_none() {
+    if wanted.is_restored(source) && context.arguments.encryption.is_none() {
         return Ok(info.attributes.encryption.clone());
     }
     match (open_source(context, info).await?, wanted.encryption_of_copy(info)) {
@@ -424,8 +366,7 @@ async fn share(
     let is_settled = encryption.is_some() || wanted.is_restored(source);
     let new_checksum = checksum.clone();
     let (source, source_version) = (source.clone(), info.version);
-    let (storage_class, replication, condition) =
-        (wanted.storage_class, wanted.replication, wanted.condition);
+    let (storage_class, replication) = (wanted.storage_class, wanted.replication);
     let mut attributes = wanted.changed_attributes(info);
     if encryption.is_some() {
         attributes.get_or_insert_with(|| info.attributes.clone()).encryption = encryption.clone();
@@ -453,7 +394,7 @@ async fn share(
                     source_version,
                     bucket: bucket.reference.clone(),
                     key: key.clone(),
-                    condition,
+                    condition: context_ref.arguments.condition.clone(),
                     owner: access.owner.id.clone(),
                     storage_class,
                     replication,
@@ -502,7 +443,6 @@ async fn copy_bytes(
         store::store_copy(context, stream, size, algorithm, wanted.replication, data_key.as_ref()).await?;
     let attributes = wanted.changed_attributes(&info).unwrap_or(info.attributes);
     let new = NewKey {
-        condition: wanted.condition,
         storage_class: wanted.storage_class,
         replication: wanted.replication,
         attributes: KeyAttributes { encryption, ..attributes },
@@ -529,28 +469,4 @@ fn answer(copied: &Committed) -> response::Response {
     }
     xml.close("CopyObjectResult");
     response::xml(xml)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sources_are_decoded_exactly_once() {
-        let parse = |text| {
-            CopySource::parse(text).map(|source| source.key.as_str().to_owned()).map_err(|error| error.code)
-        };
-        assert_eq!(parse("bucket/key"), Ok("key".to_owned()));
-        assert_eq!(parse("/bucket/a/b"), Ok("a/b".to_owned()));
-        assert_eq!(parse("bucket/a%20b%2525"), Ok("a b%25".to_owned()));
-        assert_eq!(parse("bucket%2Fkey"), Ok("key".to_owned()));
-        assert_eq!(parse("bucket/a+b%2B"), Ok("a b+".to_owned()));
-        assert_eq!(parse("bucket/..%2F..?versionId=null"), Ok("../..".to_owned()));
-        assert_eq!(parse("bucket/what%3FversionId=x"), Ok("what?versionId=x".to_owned()));
-        assert_eq!(CopySource::parse("bucket/k?versionId=abc").unwrap().version.as_deref(), Some("abc"));
-        for bad in ["", "bucket", "bucket/", "/", "//key"] {
-            assert_eq!(parse(bad), Err("InvalidArgument"), "{bad}");
-        }
-        assert_eq!(parse("UPPER/key"), Err("InvalidBucketName"));
-    }
 }

@@ -20,10 +20,9 @@ use crate::access::documents::LOGGING;
 use crate::access::permission::{Bucket, Interrupted, JudgedObject};
 use crate::access::request::{DeletedKey, RequestContext, detached};
 use crate::body::request_body::{Source, read_whole};
-use crate::object::settings::bypasses_governance;
 use crate::object::version::{self, VERSION_ID};
 use crate::protocol::checksum::Claims;
-use crate::protocol::conditions::{if_match, write_condition};
+use crate::protocol::conditions::{NEVER, if_match};
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{check_version_id, version_id, version_name};
 use crate::protocol::response::{self, Outcome};
@@ -31,20 +30,16 @@ use crate::protocol::xml::{self, DELETE_XML_BYTES_MAX, ELEMENTS_PER_ENTRY_MAX, E
 
 /// DeleteObject: deletes a key, or a version of it for good. Succeeds also if there is none.
 pub(crate) async fn delete_object(context: &Arc<RequestContext>, _: Source) -> Outcome {
-    let condition = write_condition(context.headers())?;
-    if condition == WriteCondition::IfAbsent {
-        return Err(S3Error::not_implemented("If-None-Match on DeleteObject"));
-    }
     let (work, key) = (context.clone(), context.key()?.clone());
     let (bucket, version, deleted) = detached(async move {
         let command = |bucket: Bucket| {
             let (work, key) = (&work, &key);
             async move {
                 let name = version::named(work, &bucket)?;
-                let bypasses_governance = bypasses_governance(work);
+                let bypasses_governance = work.arguments.bypasses_governance;
                 let version = name.map(|name| DeletedVersion { name, bypasses_governance, judged_ms: None });
                 let judged = bucket.judged.filter(|_| name.is_none());
-                let keys = vec![(key.clone(), unchanged(condition, judged))];
+                let keys = vec![(key.clone(), unchanged(&work.arguments.condition, judged))];
                 let deleted = delete(work, &bucket, keys, vec![version]).await?;
                 if let [Err(changed @ Rejection::ObjectChanged)] = deleted.outcomes.as_slice() {
                     return Err(CallError::Rejected(changed.clone()).into());
@@ -58,7 +53,7 @@ pub(crate) async fn delete_object(context: &Arc<RequestContext>, _: Source) -> O
     context.witness(deleted.index);
     let marker = deleted.markers.first().copied().flatten();
     deleted.outcomes.into_iter().next().unwrap_or(Ok(()))?;
-    check_version_id(context.query.get("versionId"), &bucket.info.settings, "versionId")?;
+    check_version_id(context.arguments.version_id.as_deref(), &bucket.info.settings, "versionId")?;
     let mut answer = response::empty(StatusCode::NO_CONTENT);
     let headers = answer.headers_mut();
     if marker.is_some() {
@@ -71,15 +66,13 @@ pub(crate) async fn delete_object(context: &Arc<RequestContext>, _: Source) -> O
 }
 
 /// Returns the condition of a deletion that is permitted only for the object that was judged.
-fn unchanged(condition: WriteCondition, judged: Option<JudgedObject>) -> WriteCondition {
-    let Some(object) = judged else { return condition };
-    let holds = match condition {
-        WriteCondition::None | WriteCondition::IfUnchanged(_) | WriteCondition::IfNoncurrent { .. } => true,
-        WriteCondition::IfPresent => object.etag.is_some(),
-        WriteCondition::IfMatch(etag) => object.etag == Some(etag),
-        WriteCondition::IfAbsent => object.etag.is_none(),
-    };
-    if holds { WriteCondition::IfUnchanged(object.version) } else { condition }
+fn unchanged(condition: &WriteCondition, judged: Option<JudgedObject>) -> WriteCondition {
+    match judged {
+        None => condition.clone(),
+        Some(object) if condition.decide(object.etag).is_ok() => WriteCondition::IfUnchanged(object.version),
+        // The condition could hold for a newer object, which was not judged.
+        Some(_) => NEVER,
+    }
 }
 
 /// Deletes keys or versions with one command.
@@ -123,7 +116,7 @@ pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) 
     // check with any name tells whether the body is worth reading.
     let bucket = context.bucket().await?;
     if bucket.rules.policy.is_none() && !bucket.rules.has_acls() {
-        let (_, verdicts) = context.permit_keys(bucket, &[("any", None)]).await?;
+        let (_, verdicts) = context.permit_keys(bucket, &[("any", None, &WriteCondition::None)]).await?;
         verdicts.into_iter().collect::<Result<Vec<_>, S3Error>>()?;
     }
     let body = read_whole(context, body, DELETE_XML_BYTES_MAX).await?;
@@ -233,21 +226,23 @@ async fn delete_permitted(
     bucket: Bucket,
     objects: &[((KeyName, WriteCondition), Option<String>)],
 ) -> Result<Vec<Deleted>, Interrupted> {
-    let names: Vec<_> =
-        objects.iter().map(|((key, _), version)| (key.as_str(), version.as_deref())).collect();
+    let names: Vec<_> = objects
+        .iter()
+        .map(|((key, condition), version)| (key.as_str(), version.as_deref(), condition))
+        .collect();
     let (bucket, verdicts) = context.permit_keys(bucket, &names).await?;
     if objects.len() > keys_per_command(&bucket) {
         // Versioning was enabled since the request began.
         return Err(S3Error::slow_down("the bucket's versioning has changed").into());
     }
-    let bypasses_governance = bypasses_governance(context);
+    let bypasses_governance = context.arguments.bypasses_governance;
     let mut outcomes: Vec<Deleted> = Vec::with_capacity(objects.len());
     let (mut keys, mut versions) = (Vec::new(), Vec::new());
     for (((key, condition), version), verdict) in objects.iter().zip(verdicts) {
         let named =
             verdict.and_then(|judged| Ok((version_name(version.as_deref(), &bucket.info.settings)?, judged)));
         outcomes.push(named.map(|(name, judged)| {
-            keys.push((key.clone(), unchanged(*condition, judged.filter(|_| name.is_none()))));
+            keys.push((key.clone(), unchanged(condition, judged.filter(|_| name.is_none()))));
             versions.push(name.map(|name| DeletedVersion { name, bypasses_governance, judged_ms: None }));
             None
         }));

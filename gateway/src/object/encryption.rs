@@ -6,6 +6,7 @@ use client::service::CallError;
 use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKey, DataKeyHolder, Encryption, UploadInfo};
 use wire::status::Status;
 
+use crate::access::authentication::Caller;
 use crate::access::documents::ENCRYPTION;
 use crate::access::permission::Bucket;
 use crate::access::request::RequestContext;
@@ -18,7 +19,7 @@ use crate::protocol::xml::{self, ELEMENTS_MAX};
 
 /// Returns how a new object is to be encrypted: as the request says, or else as its bucket does.
 pub(crate) async fn wish(context: &RequestContext, bucket: &Bucket) -> Result<Option<Wish>, S3Error> {
-    if let Some(wish) = Wish::of_headers(context.headers())? {
+    if let Some(wish) = context.arguments.encryption.clone() {
         if let Wish::Customer(_) = wish {
             check_connection(context)?;
         }
@@ -54,6 +55,15 @@ fn check_connection(context: &RequestContext) -> Result<(), S3Error> {
     ))
 }
 
+/// Refuses an anonymous caller who writes or reads with SSE-KMS, as AWS does.
+fn check_caller(context: &RequestContext, holder: &DataKeyHolder) -> Result<(), S3Error> {
+    if let (Caller::Anonymous(_), DataKeyHolder::Named { .. }) = (&context.caller, holder) {
+        let why = "Anonymous users cannot use server-side encryption with aws:kms. Please authenticate.";
+        return Err(S3Error { message: why.to_owned(), ..S3Error::access_denied(why) });
+    }
+    Ok(())
+}
+
 /// Makes a data key for a new object or upload. None if it is not to be encrypted.
 pub(crate) async fn new_key(
     context: &RequestContext,
@@ -71,15 +81,16 @@ pub(crate) async fn seal(
     wish: &Wish,
     data_key: &DataKey,
 ) -> Result<Encryption, S3Error> {
-    let (holder, key) = match wish {
+    let holder = wish.holder();
+    check_caller(context, &holder)?;
+
+    let key = match wish {
         Wish::Customer(key) => {
             let sealed = seal_data_key(&key.0, data_key);
-            return Ok(Encryption { holder: DataKeyHolder::Customer, sealed });
+            return Ok(Encryption { holder, sealed });
         }
-        Wish::Cluster => (DataKeyHolder::Cluster, CLUSTER_ENCRYPTION_KEY),
-        Wish::Named { key, has_bucket_key } => {
-            (DataKeyHolder::Named { key: key.clone(), has_bucket_key: *has_bucket_key }, key.as_str())
-        }
+        Wish::Cluster => CLUSTER_ENCRYPTION_KEY,
+        Wish::Named { key, .. } => key,
     };
     let sealed = context.gateway.encryption_keys.seal(key, data_key).await.map_err(refusal)?;
     Ok(Encryption { holder, sealed })
@@ -138,6 +149,9 @@ pub(crate) fn check_reader(
 ) -> Result<Option<DataKey>, S3Error> {
     if encryption.is_none() && !is_named(context.headers()) {
         return Ok(None);
+    }
+    if let Some(encryption) = encryption {
+        check_caller(context, &encryption.holder)?;
     }
     if of == KeyOf::Target {
         refuse_method(context.headers())?;

@@ -93,7 +93,7 @@ pub(crate) async fn read(
     let piece = wanted.resolve(info)?;
     let mut answer = describe(context, &bucket, info, &piece)?;
     // As on AWS, only an answer about the current version says when it expires.
-    if !context.query.has("versionId") {
+    if context.arguments.version_id.is_none() {
         let (key, gateway) = (context.key()?, &context.gateway);
         let (head, tags) = (&info.head, &info.settings.tags);
         let expiration = of_object(gateway, &bucket.info, key, head.size, tags, head.modified_ms).await;

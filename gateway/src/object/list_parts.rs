@@ -9,7 +9,6 @@ use crate::access::request::RequestContext;
 use crate::body::request_body::Source;
 use crate::protocol::checksum;
 use crate::protocol::error::S3Error;
-use crate::protocol::ids::upload_id;
 use crate::protocol::listing::{Encoding, page_size, write_upload};
 use crate::protocol::response::{self, Outcome};
 use crate::protocol::xml::XmlWriter;
@@ -33,7 +32,7 @@ pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: Source) -> Outc
     };
     let key = context.key()?;
     context.bucket().await?;
-    let upload = upload_id(context.query.get("uploadId").unwrap_or(""));
+    let upload = context.arguments.upload;
     let mut page = context
         .with_bucket::<_, CallError, _>(|bucket| async move {
             let request = ListParts {

@@ -16,13 +16,14 @@ use crate::access::permission::Bucket;
 use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{Source, refuse_body};
 use crate::body::store::{self, StoredBody};
-use crate::object::copy::{CopySource, open_source, read_source, set_source_version};
+use crate::object::copy::{open_source, read_source, set_source_version};
 use crate::object::encryption::open_upload;
 use crate::object::get::open_stream;
 use crate::protocol::checksum::{self, Claims};
+use crate::protocol::copy_source::CopySource;
 use crate::protocol::encryption::show as show_encryption;
 use crate::protocol::error::S3Error;
-use crate::protocol::ids::{part_number, upload_id};
+use crate::protocol::ids::part_number;
 use crate::protocol::range::ByteRange;
 use crate::protocol::response::Outcome;
 use crate::protocol::response::{self, set, xml};
@@ -122,17 +123,24 @@ fn source_range(text: &str) -> Result<Range<u64>, S3Error> {
 /// Returns the upload id and the part number from the query.
 fn part_of(context: &RequestContext) -> Result<(WriteId, u32), S3Error> {
     let part = part_number(context.query.get("partNumber").unwrap_or(""))?;
-    Ok((upload_id(context.query.get("uploadId").unwrap_or("")), part))
+    Ok((context.arguments.upload, part))
 }
 
 /// Looks up an upload in progress to which the caller adds parts, or completes it. As on AWS, only the user who
-/// began it may do so.
+/// began it may do so. The request is judged by the upload's encryption and storage class, whatever its headers say.
 pub(crate) async fn get_upload(context: &RequestContext, upload: WriteId) -> Result<UploadInfo, S3Error> {
     let (key, session) = (context.key()?, &context.gateway.session);
     let work = |bucket: Bucket| async move {
-        session.call(GetUpload { bucket: bucket.reference, key: key.clone(), upload }).await
+        Ok(session.call(GetUpload { bucket: bucket.reference, key: key.clone(), upload }).await?)
     };
-    let upload = context.with_bucket(work).await?;
+    let found = context.with_object_of(context.target()?, work).await.map_err(S3Error::from);
+    if found.as_ref().is_err_and(|refusal| refusal.code == "NoSuchUpload") {
+        context.continues(None);
+    }
+    let upload = found?;
+
+    context.continues(Some(&upload));
+    context.bucket().await?;
     if upload.initiator().id != context.owner()?.id {
         return Err(S3Error::access_denied("another user began this multipart upload"));
     }

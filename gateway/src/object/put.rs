@@ -16,7 +16,7 @@ use std::sync::Arc;
 use client::service::CallError;
 use http::header::ETAG;
 use http::{HeaderMap, StatusCode};
-use wire::om::{KeySettings, LookupKey, Rejection, WriteCondition};
+use wire::om::{KeySettings, LookupKey, WriteCondition};
 
 use crate::access::permission::Bucket;
 use crate::access::request::RequestContext;
@@ -30,14 +30,12 @@ use crate::object::settings::check_lock;
 use crate::object::version::VERSION_ID;
 use crate::protocol::acl::NewAcl;
 use crate::protocol::checksum::{self, Claims};
-use crate::protocol::conditions::write_condition;
 use crate::protocol::encryption::show as show_encryption;
 use crate::protocol::error::S3Error;
 use crate::protocol::headers;
 use crate::protocol::ids::NULL_VERSION;
 use crate::protocol::response::Outcome;
 use crate::protocol::response::{self, set};
-use crate::protocol::{lock, tags};
 
 /// PutObject.
 pub(crate) async fn put_object(context: &Arc<RequestContext>, source: Source) -> Outcome {
@@ -73,16 +71,14 @@ pub(crate) async fn store_object(
     acl: Option<NewAcl>,
 ) -> Result<Committed, S3Error> {
     let claims = Claims::of(context.headers())?;
-    let condition = write_condition(context.headers())?;
-    let mut attributes = headers::attributes(context.headers())?;
-    let storage_class = headers::storage_class(context.headers())?;
+    let mut attributes = headers::attributes(context.headers(), context.arguments.redirect.as_deref())?;
+    let storage_class = context.arguments.storage_class.unwrap_or_default();
     let settings = settings_of_new(context).await?;
-    context.sets(settings.clone());
     let acl = match acl {
         Some(acl) => Some(acl),
         None => context.acl_of_headers().await?,
     };
-    let bucket = check_before_body(context, condition).await?;
+    let bucket = check_before_body(context).await?;
     context.check_acl(acl.as_ref()).await?;
     let replication = context.gateway.config.replication_of(storage_class, &bucket.info);
     let wish = encryption::wish(context, &bucket).await?;
@@ -92,18 +88,17 @@ pub(crate) async fn store_object(
     let (data_key, key) = (data_key.as_ref(), context.key()?);
     let body = store::store(context, source, &claims, None, replication, data_key, Some(key)).await?;
 
-    let new = NewKey { condition, storage_class, replication, attributes, settings, acl };
+    let new = NewKey { storage_class, replication, attributes, settings, acl };
     commit_object(context, body, new).await
 }
 
-/// Reads the tags, retention and legal hold of a new object from its headers. Its ACL depends on its owner,
-/// which is decided at the commit.
+/// Returns the tags, retention and legal hold of a new object. Fails if the bucket cannot have them.
 pub(crate) async fn settings_of_new(context: &RequestContext) -> Result<KeySettings, S3Error> {
-    let (retention, legal_hold) = lock::of_headers(context.headers(), context.received_ms)?;
-    if retention.is_some() || legal_hold.is_some() {
+    let settings = &context.arguments.settings;
+    if settings.retention.is_some() || settings.legal_hold.is_some() {
         check_lock(&context.fresh_bucket().await?)?;
     }
-    Ok(KeySettings { tags: tags::of_headers(context.headers())?, retention, legal_hold, acl: None })
+    Ok(settings.clone())
 }
 
 /// Refuses `partNumber` without `uploadId`, because a misdirected part must not replace the whole object, and `versionId`,
@@ -123,11 +118,9 @@ pub(crate) fn refuse_parameters(context: &RequestContext) -> Result<(), S3Error>
 /// Refuses a write before its body is read if the caller may not write to the bucket or the condition does
 /// not hold. OM checks both again at the commit. Returns the bucket, whose configuration determines the
 /// replication of the new key.
-pub(crate) async fn check_before_body(
-    context: &RequestContext,
-    condition: WriteCondition,
-) -> Result<Bucket, S3Error> {
-    if condition == WriteCondition::None {
+pub(crate) async fn check_before_body(context: &RequestContext) -> Result<Bucket, S3Error> {
+    let condition = &context.arguments.condition;
+    if *condition == WriteCondition::None {
         return context.current_bucket().await;
     }
     let (key, session) = (context.key()?, &context.gateway.session);
@@ -143,19 +136,7 @@ pub(crate) async fn check_before_body(
             Err(error) if is_no_such_key(&error) => None,
             Err(error) => return Err(error),
         };
-        let holds = match (condition, current) {
-            (
-                WriteCondition::None | WriteCondition::IfUnchanged(_) | WriteCondition::IfNoncurrent { .. },
-                _,
-            ) => true,
-            (WriteCondition::IfAbsent, current) => current.is_none(),
-            (WriteCondition::IfMatch(_) | WriteCondition::IfPresent, None) => {
-                return Err(CallError::Rejected(Rejection::NoSuchKey));
-            }
-            (WriteCondition::IfMatch(etag), Some(current)) => etag == current,
-            (WriteCondition::IfPresent, Some(_)) => true,
-        };
-        if holds { Ok(bucket) } else { Err(CallError::Rejected(Rejection::PreconditionFailed { current })) }
+        condition.decide(current).map(|()| bucket).map_err(CallError::Rejected)
     };
     context.with_bucket(look_up).await
 }

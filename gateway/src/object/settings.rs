@@ -18,14 +18,6 @@ use crate::protocol::response::{self, Outcome, Response};
 use crate::protocol::xml::{self, ELEMENTS_MAX, XML_BYTES_MAX, XmlWriter};
 use crate::protocol::{acl, lock, tags};
 
-/// The header by which a client asks to bypass a retention in governance mode.
-pub(crate) const BYPASS_GOVERNANCE: &str = "x-amz-bypass-governance-retention";
-
-/// Whether the client wants to bypass governance. The route table asks whether it may.
-pub(crate) fn bypasses_governance(context: &RequestContext) -> bool {
-    context.header(BYPASS_GOVERNANCE).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
-}
-
 /// GetObjectAcl.
 pub(crate) async fn get_acl(context: &Arc<RequestContext>, _: Source) -> Outcome {
     let (bucket, info) = look_up(context, IfDeleted::NotFound).await?;
@@ -44,6 +36,7 @@ pub(crate) async fn put_acl(context: &Arc<RequestContext>, body: Source) -> Outc
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let wanted = context.acl_of_request(&body, &owner).await?;
     let decide = move |bucket: &Bucket| {
+        bucket.rules.check_acl_change(&wanted)?;
         let acl = wanted.of_object(&owner, &bucket.info.owner.id);
         bucket.rules.check_acl(acl.as_ref())?;
         Ok(SettingsChange::Acl(acl))
@@ -91,7 +84,7 @@ pub(crate) async fn put_retention(context: &Arc<RequestContext>, body: Source) -
     let retention =
         lock::read_retention(&xml::read(&body, "Retention", ELEMENTS_MAX)?, wire::clock::now_ms())?;
     check_lock(&bucket)?;
-    let bypasses_governance = bypasses_governance(context);
+    let bypasses_governance = context.arguments.bypasses_governance;
     change(context, SettingsChange::Retention { retention, bypasses_governance }, StatusCode::OK).await
 }
 

@@ -26,11 +26,10 @@ use crate::object::parts::get_upload;
 use crate::object::put::settings_of_new;
 use crate::object::version::VERSION_ID;
 use crate::protocol::checksum::{self, parse_algorithm};
-use crate::protocol::conditions::write_condition;
 use crate::protocol::encryption::show as show_encryption;
 use crate::protocol::error::{S3Error, clip};
-use crate::protocol::headers::{attributes, storage_class};
-use crate::protocol::ids::{part_number, upload_id, version_id};
+use crate::protocol::headers::attributes;
+use crate::protocol::ids::{part_number, version_id};
 use crate::protocol::response::{self, Outcome};
 use crate::protocol::xml::{self, ELEMENTS_PER_ENTRY_MAX, Element, XmlWriter};
 
@@ -47,10 +46,9 @@ pub(crate) async fn create_multipart_upload(context: &Arc<RequestContext>, _: So
         let why = "Anonymous users cannot initiate multipart uploads. Please authenticate.";
         S3Error { message: why.to_owned(), ..S3Error::access_denied(why) }
     })?;
-    let storage_class = storage_class(context.headers())?;
-    let mut attributes = attributes(context.headers())?;
+    let storage_class = context.arguments.storage_class.unwrap_or_default();
+    let mut attributes = attributes(context.headers(), context.arguments.redirect.as_deref())?;
     let settings = settings_of_new(context).await?;
-    context.sets(settings.clone());
     let acl = context.acl_of_headers().await?;
     context.check_acl(acl.as_ref()).await?;
     let checksum = checksum_wish(context.headers())?;
@@ -152,13 +150,12 @@ pub(crate) async fn complete_multipart_upload(context: &Arc<RequestContext>, bod
     let key = context.key()?.clone();
     // Check the bucket and the permission first, so that a refusal comes before the body is read.
     context.bucket().await?;
-    let condition = write_condition(context.headers())?;
     let kind = stated_kind(context.headers())?;
     let mut expected = expected_checksum(context.headers(), kind)?;
     let expected_size = expected_size(context.headers())?;
     let body = read_unclaimed(context, body, COMPLETE_XML_BYTES_MAX).await?;
     let parts = completed_parts(&body)?;
-    let upload = upload_id(context.query.get("uploadId").unwrap_or(""));
+    let upload = context.arguments.upload;
     let encryption = match get_upload(context, upload).await {
         Ok(upload) => {
             check_checksums(upload.checksum, kind, &parts)?;
@@ -187,7 +184,7 @@ pub(crate) async fn complete_multipart_upload(context: &Arc<RequestContext>, bod
                     key: key.clone(),
                     upload,
                     parts: parts.clone(),
-                    condition,
+                    condition: work.arguments.condition.clone(),
                     expected: expected.clone(),
                     expected_size,
                 };
@@ -402,7 +399,7 @@ pub(crate) async fn abort_multipart_upload(context: &Arc<RequestContext>, _: Sou
         return Err(S3Error::not_implemented("the header x-amz-if-match-initiated-time"));
     }
     context.bucket().await?;
-    let upload = upload_id(context.query.get("uploadId").unwrap_or(""));
+    let upload = context.arguments.upload;
     let work = context.clone();
     detached(async move {
         let command = |bucket: Bucket| {

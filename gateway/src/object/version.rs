@@ -14,7 +14,7 @@ pub(crate) const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version
 
 /// Returns the version in the request's query. None: the current one.
 pub(crate) fn named(context: &RequestContext, bucket: &Bucket) -> Result<Option<VersionName>, S3Error> {
-    version_name(context.query.get("versionId"), &bucket.info.settings)
+    version_name(context.arguments.version_id.as_deref(), &bucket.info.settings)
 }
 
 /// Tells which version was read or deleted. Answers about a bucket that was never versioned do not.
@@ -43,11 +43,11 @@ pub(crate) fn refusal(
     let key = context.key().map_or("", |key| key.as_str());
     match error {
         CallError::Rejected(Rejection::IsDeleteMarker(marker)) => {
-            let is_named = context.query.has("versionId") || if_deleted == IfDeleted::NotAllowed;
+            let is_named = context.arguments.version_id.is_some() || if_deleted == IfDeleted::NotAllowed;
             marker_refusal(context, bucket, key, &marker, is_named).into()
         }
         CallError::Rejected(Rejection::NoSuchVersion) => {
-            let id = context.query.get("versionId");
+            let id = context.arguments.version_id.as_deref();
             match check_version_id(id, &bucket.info.settings, "versionId") {
                 Ok(()) => S3Error::no_such_version(key, id.unwrap_or("")).into(),
                 Err(refusal) => refusal.into(),

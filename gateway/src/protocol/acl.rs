@@ -8,6 +8,8 @@
 //!
 //! Not here: what an ACL allows (auth), users and the bucket's rules (`access::acl`).
 
+use std::collections::BTreeSet;
+
 use auth::Ownership;
 use http::HeaderMap;
 use wire::om::{Acl, Grantee, Permission, UserId, UserInfo, UserName};
@@ -76,6 +78,29 @@ pub(crate) enum Draft {
     Grants(Vec<(Named, Permission)>),
 }
 
+impl Draft {
+    /// Returns its name if it is a canned ACL.
+    pub(super) fn canned_name(&self) -> Option<&'static str> {
+        CANNED.iter().find(|(_, canned)| *self == Self::Canned(*canned)).map(|(name, _)| *name)
+    }
+
+    /// Returns the grantees of each permission in the one spelling that policies see.
+    pub(super) fn canonical_grants(&self) -> Vec<(Permission, String)> {
+        let Self::Grants(grants) = self else { return Vec::new() };
+        let text = |named: &Named| match named {
+            Named::User(UserName::Email(email), _) => format!("emailAddress={email}"),
+            Named::User(UserName::Id(UserId(id)) | UserName::DisplayName(id), _) => format!("id={id}"),
+            Named::Group(group) => format!("uri={}", group_uri(group)),
+        };
+        let list = |(_, wanted): (&str, Permission)| {
+            let granted = grants.iter().filter(|(_, permission)| *permission == wanted);
+            let grantees: BTreeSet<String> = granted.map(|(named, _)| text(named)).collect();
+            (!grantees.is_empty()).then(|| (wanted, Vec::from_iter(grantees).join(",")))
+        };
+        GRANT_HEADERS.into_iter().filter_map(list).collect()
+    }
+}
+
 /// A grantee as a client names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Named {
@@ -139,7 +164,7 @@ pub(crate) fn is_only_for(acl: &Acl, owner: &UserId) -> bool {
 }
 
 /// Reads the ACL that the headers of a request ask for. Returns None if there is none.
-pub(crate) fn of_headers(headers: &HeaderMap) -> Result<Option<Draft>, S3Error> {
+pub(super) fn of_headers(headers: &HeaderMap) -> Result<Option<Draft>, S3Error> {
     let mut grants = Vec::new();
     let mut has_grants = false;
     for (header, permission) in GRANT_HEADERS {
@@ -191,6 +216,10 @@ fn group(uri: &str, argument: &str) -> Result<Named, S3Error> {
         Some((_, grantee)) => Ok(Named::Group(grantee.clone())),
         None => Err(S3Error::invalid_argument("Invalid group uri", argument, uri)),
     }
+}
+
+fn group_uri(group: &Grantee) -> &'static str {
+    GROUPS.iter().find(|(_, known)| known == group).map_or("", |(uri, _)| uri)
 }
 
 fn check_count(count: usize) -> Result<(), S3Error> {
@@ -297,10 +326,7 @@ pub(crate) fn write_grant(xml: &mut XmlWriter, grantee: &Named, permission: Perm
         Named::User(UserName::Id(UserId(id)) | UserName::DisplayName(id), _) => {
             write("CanonicalUser", "ID", id.as_str());
         }
-        Named::Group(group) => {
-            let uri = GROUPS.iter().find(|(_, known)| known == group).map_or("", |(uri, _)| uri);
-            write("Group", "URI", uri);
-        }
+        Named::Group(group) => write("Group", "URI", group_uri(group)),
     }
 }
 

@@ -127,7 +127,7 @@ pub(crate) enum Wish {
 
 impl Wish {
     /// Returns what the headers of a write ask for. None: nothing.
-    pub(crate) fn of_headers(headers: &HeaderMap) -> Result<Option<Self>, S3Error> {
+    pub(super) fn of_headers(headers: &HeaderMap) -> Result<Option<Self>, S3Error> {
         if !is_named(headers) {
             return Ok(None);
         }
@@ -152,6 +152,17 @@ impl Wish {
             Some(ALGORITHM) => Ok(Some(Self::Cluster)),
             Some("aws:kms:dsse" | "aws:fsx") => Err(S3Error::not_implemented("this method of encryption")),
             Some(other) => Err(invalid("The encryption method specified is not supported", other)),
+        }
+    }
+
+    /// Returns who holds the key of an object that is encrypted in this way.
+    pub(crate) fn holder(&self) -> DataKeyHolder {
+        match self {
+            Self::Customer(_) => DataKeyHolder::Customer,
+            Self::Cluster => DataKeyHolder::Cluster,
+            Self::Named { key, has_bucket_key } => {
+                DataKeyHolder::Named { key: key.clone(), has_bucket_key: *has_bucket_key }
+            }
         }
     }
 

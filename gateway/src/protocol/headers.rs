@@ -76,14 +76,14 @@ fn parse_storage_class(text: &str) -> Result<StorageClass, S3Error> {
     }
 }
 
-/// Returns the storage class of a new key.
-pub(crate) fn storage_class(headers: &HeaderMap) -> Result<StorageClass, S3Error> {
+/// Returns the storage class of a new key, if the request names one.
+pub(super) fn storage_class(headers: &HeaderMap) -> Result<Option<StorageClass>, S3Error> {
     let text = headers.get("x-amz-storage-class").map(|value| value.to_str().unwrap_or("").trim());
-    Ok(text.map(parse_storage_class).transpose()?.unwrap_or_default())
+    text.map(parse_storage_class).transpose()
 }
 
 /// Returns the content headers and user metadata of a new key.
-pub(crate) fn attributes(headers: &HeaderMap) -> Result<KeyAttributes, S3Error> {
+pub(crate) fn attributes(headers: &HeaderMap, redirect: Option<&[u8]>) -> Result<KeyAttributes, S3Error> {
     let text = |name: HeaderName| Some(joined(headers, &name)).filter(|text| !text.is_empty());
     let mut user_metadata = Vec::new();
     let mut bytes = 0;
@@ -109,16 +109,19 @@ pub(crate) fn attributes(headers: &HeaderMap) -> Result<KeyAttributes, S3Error> 
         content_encoding: content_encoding(headers),
         content_language: text(CONTENT_LANGUAGE),
         expires: text(EXPIRES),
-        website_redirect: text(WEBSITE_REDIRECT).map(check_redirect).transpose()?,
+        website_redirect: redirect.map(text_of_bytes),
         user_metadata,
         // Set once the data key is known.
         encryption: None,
     })
 }
 
-fn check_redirect(location: String) -> Result<String, S3Error> {
-    if ["/", "http://", "https://"].iter().any(|begin| location.starts_with(begin)) {
-        return Ok(location);
+/// Returns where a website sends the visitors of a new key.
+pub(super) fn redirect(headers: &HeaderMap) -> Result<Option<Vec<u8>>, S3Error> {
+    let location = headers.get(WEBSITE_REDIRECT).map(|value| value.as_bytes().trim_ascii());
+    let Some(location) = location.filter(|location| !location.is_empty()) else { return Ok(None) };
+    if ["/", "http://", "https://"].iter().any(|begin| location.starts_with(begin.as_bytes())) {
+        return Ok(Some(location.to_vec()));
     }
     Err(S3Error::bad_request(
         "InvalidRedirectLocation",
@@ -243,7 +246,7 @@ mod tests {
             ("x-amz-meta-b", "1"),
             ("x-amz-meta-b", "2"),
         ]);
-        let attributes = attributes(&headers).unwrap();
+        let attributes = attributes(&headers, None).unwrap();
         assert_eq!(attributes.content_type.as_deref(), Some("text/plain"));
         assert_eq!(attributes.content_encoding.as_deref(), Some("gzip, br"));
         assert_eq!(attributes.cache_control, None);
@@ -260,16 +263,16 @@ mod tests {
     #[test]
     fn metadata_has_a_limit() {
         let at_limit = "x".repeat(USER_METADATA_BYTES_MAX - 1);
-        assert!(attributes(&map(&[("x-amz-meta-a", &at_limit)])).is_ok());
+        assert!(attributes(&map(&[("x-amz-meta-a", &at_limit)]), None).is_ok());
         let above = at_limit + "x";
-        assert_eq!(attributes(&map(&[("x-amz-meta-a", &above)])).unwrap_err().code, "MetadataTooLarge");
+        assert_eq!(attributes(&map(&[("x-amz-meta-a", &above)]), None).unwrap_err().code, "MetadataTooLarge");
     }
 
     #[test]
     fn a_redirect_is_a_url_or_a_path() {
-        let redirect = |location| attributes(&map(&[("x-amz-website-redirect-location", location)]));
+        let redirect = |location| redirect(&map(&[("x-amz-website-redirect-location", location)]));
         for location in ["/a", "http://a.test", "https://a.test/b?c"] {
-            assert_eq!(redirect(location).unwrap().website_redirect.as_deref(), Some(location));
+            assert_eq!(redirect(location).unwrap().as_deref(), Some(location.as_bytes()));
         }
         for location in ["a", "javascript:a", "httpx://a"] {
             assert_eq!(redirect(location).unwrap_err().code, "InvalidRedirectLocation", "{location}");

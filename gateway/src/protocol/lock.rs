@@ -66,7 +66,7 @@ fn check_future(until_ms: UnixMs, now_ms: UnixMs, name: &str, text: &str) -> Res
 }
 
 /// Reads the retention and legal hold in the headers of a new object.
-pub(crate) fn of_headers(
+pub(super) fn of_headers(
     headers: &HeaderMap,
     now_ms: UnixMs,
 ) -> Result<(Option<Retention>, Option<bool>), S3Error> {

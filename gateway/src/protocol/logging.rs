@@ -215,6 +215,7 @@ mod tests {
             config_version: 1,
             replication: Replication::One,
             settings: Default::default(),
+            source: None,
         };
         let key = |document: &str| {
             let logging = of(document).unwrap().unwrap();

@@ -2,8 +2,10 @@
 //! service.
 
 pub(crate) mod acl;
+pub(crate) mod arguments;
 pub(crate) mod checksum;
 pub(crate) mod conditions;
+pub(crate) mod copy_source;
 pub(crate) mod cors;
 pub(crate) mod encoded_word;
 pub(crate) mod encryption;

@@ -69,7 +69,7 @@ pub(crate) fn write_one((key, value): &Tag, xml: &mut XmlWriter) {
 }
 
 /// Reads `x-amz-tagging`, which has the form of a URL's query. The tags are sorted, as on AWS.
-pub(crate) fn of_headers(headers: &HeaderMap) -> Result<Vec<Tag>, S3Error> {
+pub(super) fn of_headers(headers: &HeaderMap) -> Result<Vec<Tag>, S3Error> {
     let Some(text) = headers.get(TAGGING) else { return Ok(Vec::new()) };
     let text = String::from_utf8_lossy(text.as_bytes());
     let refuse = || {

@@ -247,10 +247,11 @@ impl<'a> Call<'a> {
             .filter(|pair| !pair.is_empty())
             .map(|pair| if pair.contains('=') { pair.to_owned() } else { format!("{pair}=") })
             .collect();
-        pairs.sort();
+        pairs.sort_by(|one, other| one.split_once('=').cmp(&other.split_once('=')));
         let mut sorted = headers.to_vec();
         sorted.sort();
-        let lines: String = sorted.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
+        let lines: String =
+            sorted.iter().map(|(name, value)| format!("{name}:{}\n", value.trim_ascii())).collect();
         let names = sorted.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(";");
         let canonical = format!("{}\n{path}\n{}\n{lines}\n{names}\n{hash}", self.method, pairs.join("&"));
         let string = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));

@@ -40,6 +40,7 @@ pub(crate) struct TestOm {
 struct Notes {
     calls: Vec<&'static str>,
     commits: Vec<CommitKey>,
+    requests: Vec<String>,
     failure: Option<Status>,
     lends_nothing: bool,
 }
@@ -81,6 +82,11 @@ impl TestOm {
     /// Returns the names of all calls since the last time.
     pub(crate) fn take_calls(&self) -> Vec<&'static str> {
         std::mem::take(&mut self.notes.lock().calls)
+    }
+
+    /// Returns the `Debug` text of all calls since the last time.
+    pub(crate) fn take_requests(&self) -> Vec<String> {
+        std::mem::take(&mut self.notes.lock().requests)
     }
 
     /// Returns all commits since the last time.
@@ -226,6 +232,7 @@ impl OmService for TestOm {
         {
             let mut notes = self.notes.lock();
             notes.calls.push(request.name());
+            notes.requests.push(format!("{request:?}"));
             if let Some(status) = notes.failure {
                 return Err(Failure::new(status, "open /var/lib/x: permission denied").into());
             }

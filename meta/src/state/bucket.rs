@@ -116,8 +116,9 @@ pub(crate) fn check_row(
 pub(crate) fn get(rows: &impl Rows, current: Current, request: &GetBucket) -> Result<BucketInfo, Stop> {
     let GetBucket { name, authority } = request;
     access::check(rows, current, &authority.access_key, authority.access_version)?;
-    let (_, row) = resolve(rows, s3_volume(), name.clone())?;
-    Ok(row.info(name.clone(), current.defaults))
+    let (found, row) = resolve(rows, s3_volume(), name.clone())?;
+    let source = Some(found.name).filter(|source| source != name);
+    Ok(BucketInfo { source, ..row.info(name.clone(), current.defaults) })
 }
 
 pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateBucket) -> Result<Reply, Stop> {

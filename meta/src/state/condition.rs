@@ -1,39 +1,26 @@
 //! Preconditions of writes and deletes. They are decided in apply, so that only one of several competing
 //! writes succeeds.
 
-use wire::checksum::Etag;
 use wire::om::{Judged, Rejection, WriteCondition};
 
 use crate::schema::KeyRow;
 
 /// Checks in apply whether a write may replace or delete the object.
-pub(crate) fn check(condition: WriteCondition, current: Option<&KeyRow>) -> Result<(), Rejection> {
+pub(crate) fn check(condition: &WriteCondition, current: Option<&KeyRow>) -> Result<(), Rejection> {
     if let WriteCondition::IfUnchanged(judged) | WriteCondition::IfNoncurrent { judged, .. } = condition {
-        let is_unchanged = current.map_or(Judged::ABSENT, KeyRow::judged) == judged;
+        let is_unchanged = current.map_or(Judged::ABSENT, KeyRow::judged) == *judged;
         return if is_unchanged { Ok(()) } else { Err(Rejection::ObjectChanged) };
     }
     if wire::planted::condition_checked_early() {
         return Ok(());
     }
-    decide(condition, current.map(|row| row.head.etag))
-}
-
-/// Decides whether a client's condition holds.
-pub(crate) fn decide(condition: WriteCondition, current: Option<Etag>) -> Result<(), Rejection> {
-    let failed = Err(Rejection::PreconditionFailed { current });
-    match (condition, current) {
-        (WriteCondition::None | WriteCondition::IfUnchanged(_) | WriteCondition::IfNoncurrent { .. }, _)
-        | (WriteCondition::IfAbsent, None)
-        | (WriteCondition::IfPresent, Some(_)) => Ok(()),
-        (WriteCondition::IfAbsent, Some(_)) => failed,
-        (WriteCondition::IfPresent | WriteCondition::IfMatch(_), None) => Err(Rejection::NoSuchKey),
-        (WriteCondition::IfMatch(etag), Some(current)) if etag == current => Ok(()),
-        (WriteCondition::IfMatch(_), Some(_)) => failed,
-    }
+    condition.decide(current.map(|row| row.head.etag))
 }
 
 #[cfg(test)]
 mod tests {
+    use wire::checksum::Etag;
+
     use super::*;
 
     #[test]
@@ -41,6 +28,8 @@ mod tests {
         let here = Etag::whole([1; 16]);
         let other = Etag::whole([2; 16]);
         let failed = |current| Err(Rejection::PreconditionFailed { current });
+        let none_of =
+            |etags: &[Etag], must_exist| WriteCondition::IfNoneMatch { etags: etags.to_vec(), must_exist };
         for (condition, current, expected) in [
             (WriteCondition::None, None, Ok(())),
             (WriteCondition::None, Some(here), Ok(())),
@@ -51,8 +40,12 @@ mod tests {
             (WriteCondition::IfMatch(here), Some(here), Ok(())),
             (WriteCondition::IfMatch(other), Some(here), failed(Some(here))),
             (WriteCondition::IfMatch(here), None, Err(Rejection::NoSuchKey)),
+            (none_of(&[other], false), Some(here), Ok(())),
+            (none_of(&[other, here], false), Some(here), failed(Some(here))),
+            (none_of(&[here], false), None, Ok(())),
+            (none_of(&[here], true), None, Err(Rejection::NoSuchKey)),
         ] {
-            assert_eq!(decide(condition, current), expected, "{condition:?} on {current:?}");
+            assert_eq!(condition.decide(current), expected, "{condition:?} on {current:?}");
         }
     }
 }

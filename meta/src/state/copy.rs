@@ -30,7 +30,7 @@ pub(crate) fn copy(txn: &mut Txn<'_, '_>, command: CopyKey) -> Result<Reply, Sto
         is_itself && source_name.is_some() && source.head.storage_class == command.storage_class;
     let replication = if is_restored { source.rest.replication } else { command.replication };
     let version = txn.version();
-    let condition = command.condition;
+    let condition = command.condition.clone();
     version::replace_current(txn, &bucket, &command.key, Cause::Copy, condition, |txn| {
         if source.rest.replication != replication && source.head.size > 0 {
             return Err(Rejection::CannotShare.into());

@@ -86,7 +86,7 @@ pub(crate) fn commit(txn: &mut Txn<'_, '_>, command: CommitKey) -> Result<Reply,
         Taken::Earlier(reply) => return Ok(reply),
     };
     let version = txn.version();
-    let condition = command.condition;
+    let condition = command.condition.clone();
     let settings = lock::settings_of_new(&bucket, command.settings, txn.now_ms)?;
     version::replace_current(txn, &bucket, &command.key, Cause::Put, condition, |txn| {
         loans.store(txn)?;
@@ -130,10 +130,10 @@ pub(crate) fn delete(txn: &mut Txn<'_, '_>, command: &DeleteKeys) -> Result<Repl
     let mut markers = Vec::new();
     for (place, (key, condition)) in command.keys.iter().enumerate() {
         let deleted = match command.versions.get(place) {
-            Some(Some(version)) => version::remove(txn, &bucket, key, version, *condition, &[]),
+            Some(Some(version)) => version::remove(txn, &bucket, key, version, condition.clone(), &[]),
             _ => {
                 let cause = Cause::Delete { by: row.owner.id.clone() };
-                version::replace_current(txn, &bucket, key, cause, *condition, |_| Ok(None))
+                version::replace_current(txn, &bucket, key, cause, condition.clone(), |_| Ok(None))
             }
         };
         let (outcome, marker) = match deleted {

@@ -422,10 +422,10 @@ pub(crate) fn move_versions(txn: &mut Txn<'_, '_>, command: &MoveVersions) -> Re
 fn move_version(txn: &mut Txn<'_, '_>, bucket: &Bucket, command: &VersionMove) -> Result<bool, Stop> {
     let VersionMove { key, version, condition, class } = command;
     let found = match version {
-        Some(name) => version::find_if(txn, bucket, key, *name, *condition)?,
+        Some(name) => version::find_if(txn, bucket, key, *name, condition.clone())?,
         None => {
             let row = version::current(txn, bucket.id, key)?;
-            condition::check(*condition, row.as_ref())?;
+            condition::check(condition, row.as_ref())?;
             row.map(|row| (Place::Current, VersionRow::Object(row)))
         }
     };

@@ -149,7 +149,8 @@ pub(crate) fn complete(txn: &mut Txn<'_, '_>, command: &CompleteUpload) -> Resul
         version_name: bucket.is_versioning_enabled().then(|| VersionName::Id(version.at(txn.now_ms))),
     };
     let settings = lock::settings_of_new(&bucket, upload.options.settings.clone(), txn.now_ms)?;
-    version::replace_current(txn, &bucket, &command.key, Cause::Complete, command.condition, |txn| {
+    let condition = command.condition.clone();
+    version::replace_current(txn, &bucket, &command.key, Cause::Complete, condition, |txn| {
         let blocks = parts.iter().flat_map(|(_, row)| row.blocks.iter().copied());
         let data = layout::store(txn, command.upload, blocks)?;
         Ok(Some(KeyRow {

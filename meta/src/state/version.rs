@@ -207,7 +207,7 @@ pub(crate) fn replace_current(
     build: impl FnOnce(&mut Txn<'_, '_>) -> Result<Option<KeyRow>, Stop>,
 ) -> Result<Option<VersionName>, Stop> {
     let old = current(txn, bucket.id, key)?;
-    condition::check(condition, old.as_ref())?;
+    condition::check(&condition, old.as_ref())?;
     let new = build(txn)?;
     match (bucket.versioning, new) {
         (None, new) => replace_only(txn, bucket, key, old, new).map(|()| None),
@@ -342,7 +342,7 @@ pub(crate) fn find_if(
         VersionRow::Object(row) => Some(row),
         VersionRow::Marker(_) => None,
     };
-    condition::check(condition, object)?;
+    condition::check(&condition, object)?;
     if let WriteCondition::IfNoncurrent { newer, .. } = condition
         && !is_surplus(rows, bucket, key, place, newer)?
     {

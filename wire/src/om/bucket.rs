@@ -51,9 +51,18 @@ pub struct BucketInfo {
     /// What was set on it.
     #[serde(default)]
     pub settings: BucketSettings,
+    /// The name of the bucket itself, if `name` is a link to it. It never changes for one `id`. Only the answer to
+    /// [`GetBucket`] has it, because replies to commands are stored and must keep their bytes when a log is replayed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<BucketName>,
 }
 
 impl BucketInfo {
+    /// Returns the name by which policies know the bucket, whichever link leads to it.
+    pub fn source_name(&self) -> &BucketName {
+        self.source.as_ref().unwrap_or(&self.name)
+    }
+
     /// Names the bucket in calls that were permitted by this configuration. Servers themselves call without an access key.
     pub fn reference(&self, authority: Authority) -> BucketRef {
         let Authority { access_key, access_version } = authority;

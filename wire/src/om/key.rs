@@ -131,7 +131,7 @@ pub struct LayoutPage {
 pub const LAYOUT_PAGE_ENTRIES_MAX: usize = 256;
 
 /// The condition under which a write takes effect. It is checked when the command is applied.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum WriteCondition {
     /// There is no condition.
     #[default]
@@ -151,6 +151,31 @@ pub enum WriteCondition {
         /// So many objects that are not current either must be newer.
         newer: u32,
     },
+    /// `If-None-Match` with a list of ETags.
+    IfNoneMatch {
+        /// The key must have none of these ETags.
+        etags: Vec<Etag>,
+        /// Whether the key must exist, because the request also has `If-Match: *`.
+        must_exist: bool,
+    },
+}
+
+impl WriteCondition {
+    /// Decides whether a client's condition holds for a key with this ETag, or for a missing key. Conditions that name a
+    /// [`Judged`] version are not checked here.
+    pub fn decide(&self, current: Option<Etag>) -> Result<(), Rejection> {
+        let holds = match (self, current) {
+            (Self::None | Self::IfUnchanged(_) | Self::IfNoncurrent { .. }, _) => true,
+            (Self::IfPresent | Self::IfMatch(_) | Self::IfNoneMatch { must_exist: true, .. }, None) => {
+                return Err(Rejection::NoSuchKey);
+            }
+            (Self::IfAbsent | Self::IfNoneMatch { .. }, None) | (Self::IfPresent, Some(_)) => true,
+            (Self::IfAbsent, Some(_)) => false,
+            (Self::IfMatch(etag), Some(current)) => *etag == current,
+            (Self::IfNoneMatch { etags, .. }, Some(current)) => !etags.contains(&current),
+        };
+        if holds { Ok(()) } else { Err(Rejection::PreconditionFailed { current }) }
+    }
 }
 
 /// Creates or replaces a key whose blocks are written (PutObject).

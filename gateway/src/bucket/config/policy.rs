@@ -33,9 +33,16 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
 
 /// Checks and stores a policy.
 pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
-    context.fresh_bucket().await?;
+    let info = context.fresh_bucket().await?.info;
     let body = read_whole(context, body, BODY_BYTES_MAX).await?;
-    let policy = Policy::parse(&body, context.bucket_name()?.as_str())?;
+    let policy = Policy::parse(&body, info.source_name().as_str()).map_err(|error| {
+        let mut refusal = S3Error::from(error);
+        if let Some(source) = &info.source {
+            refusal.message +=
+                &format!(" ({} is a link, so resources must name the bucket {source})", info.name);
+        }
+        refusal
+    })?;
     check_users(context, &policy).await?;
     let (is_public, document) = (policy.is_public(), ByteBuf::from(body.to_vec()));
     let decide = move |bucket: &Bucket| {

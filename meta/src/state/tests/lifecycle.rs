@@ -226,7 +226,7 @@ fn a_version_that_became_the_newest_is_kept() {
         crate::state::version::current(&world.core.view(), BucketId(world.bucket), &found[0].key).unwrap();
     let newer = newer.unwrap().head.name();
     world.delete("k", WriteCondition::None, Some(newer)).unwrap();
-    let refused = world.delete("k", condition, Some(VersionName::Id(order)));
+    let refused = world.delete("k", condition.clone(), Some(VersionName::Id(order)));
     assert_eq!(refused, Err(Rejection::ObjectChanged));
     world.put("k");
     assert_eq!(world.delete("k", condition, Some(VersionName::Id(order))), Ok(()));
@@ -250,8 +250,8 @@ fn a_version_that_a_rule_keeps_by_now_stays() {
     assert_eq!((all.len(), surplus.len(), all[2].0), (3, 1, surplus[0].0));
     // A client deletes a newer version before the command comes.
     world.delete("k", WriteCondition::None, Some(all[0].0)).unwrap();
-    let (name, condition) = surplus[0];
-    assert_eq!(world.delete("k", condition, Some(name)), Err(Rejection::ObjectChanged));
+    let (name, condition) = surplus[0].clone();
+    assert_eq!(world.delete("k", condition.clone(), Some(name)), Err(Rejection::ObjectChanged));
     world.put("k");
     assert_eq!(world.delete("k", condition, Some(name)), Ok(()));
 }

@@ -420,7 +420,7 @@ impl Script {
             "delete" => {
                 let mut keys = Vec::new();
                 while let Some(key) = args.next_pos() {
-                    keys.push((KeyName::new(key)?, condition));
+                    keys.push((KeyName::new(key)?, condition.clone()));
                 }
                 self.core.apply(DeleteKeys { context, bucket, keys, versions: Vec::new() })
             }

@@ -1,0 +1,199 @@
+//! The arguments of an operation: all values of a request's head that permission can depend on, parsed once.
+//!
+//! ```text
+//!   headers, query or form --(the route's list)--> Arguments --+--> the authorizer
+//!                                                              +--> the handler
+//! ```
+//!
+//! Invariants:
+//! * The authorizer and the handler read the same [`Arguments`]. The parsers of their headers are private to `protocol`.
+//! * A value that the route does not list is not read, so it can neither fulfil a condition nor have an effect.
+//!
+//! Not here: values that no rule can refer to, such as ranges and checksums (their handlers read them), and values in a
+//! body (see `RequestContext::sets`).
+
+use auth::{Listing, Writing};
+use http::HeaderMap;
+use wire::clock::UnixMs;
+use wire::ids::WriteId;
+use wire::om::{DataKeyHolder, KeySettings, Permission, StorageClass, WriteCondition};
+
+use crate::protocol::acl::{self, Draft};
+use crate::protocol::conditions::write_condition;
+use crate::protocol::copy_source::{COPY_SOURCE_HEADER, CopySource};
+use crate::protocol::encryption::Wish;
+use crate::protocol::error::S3Error;
+use crate::protocol::ids::upload_id;
+use crate::protocol::listing::{name_parameter, page_size};
+use crate::protocol::query::Query;
+use crate::protocol::{headers, lock, tags};
+
+/// A value, or a group of values, that an operation can have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Argument {
+    /// `versionId`.
+    Version,
+    /// `uploadId`.
+    Upload,
+    /// `prefix`, `delimiter` and `max-keys`.
+    Listing,
+    /// `If-Match` and `If-None-Match` of a write.
+    Condition,
+    /// `x-amz-bypass-governance-retention`.
+    Bypass,
+    /// `x-amz-acl` and `x-amz-grant-*`.
+    Acl,
+    /// `x-amz-tagging`.
+    Tags,
+    /// `x-amz-object-lock-*`.
+    Lock,
+    /// `x-amz-storage-class`.
+    Class,
+    /// `x-amz-server-side-encryption*` of a new object.
+    Encryption,
+    /// `x-amz-website-redirect-location`.
+    Redirect,
+    /// `x-amz-copy-source`.
+    CopySource,
+    /// `x-amz-metadata-directive` and `x-amz-tagging-directive`, with `x-amz-tagging` if the tags are replaced.
+    Directives,
+}
+
+/// The arguments of a request. Those that it or its operation does not have are empty.
+#[derive(Default)]
+pub(crate) struct Arguments {
+    /// A version id has only one spelling. Decoding it needs the bucket.
+    pub(crate) version_id: Option<String>,
+    pub(crate) upload: WriteId,
+    pub(crate) prefix: Option<String>,
+    pub(crate) delimiter: Option<String>,
+    pub(crate) max_keys: Option<u32>,
+    pub(crate) condition: WriteCondition,
+    pub(crate) bypasses_governance: bool,
+    pub(crate) acl: Option<Draft>,
+    /// The tags, retention and legal hold of a new object. Its ACL depends on its owner, who is known at the commit.
+    pub(crate) settings: KeySettings,
+    pub(crate) storage_class: Option<StorageClass>,
+    pub(crate) encryption: Option<Wish>,
+    pub(crate) redirect: Option<Vec<u8>>,
+    pub(crate) copy_source: Option<CopySource>,
+    pub(crate) replaces_metadata: Option<bool>,
+    pub(crate) replaces_tags: bool,
+    /// Derived from `acl` for the authorizer.
+    grants: Vec<(Permission, String)>,
+    /// Derived from `encryption` for the authorizer.
+    key_holder: Option<DataKeyHolder>,
+    /// The error about the first invalid argument.
+    error: Option<Box<S3Error>>,
+}
+
+impl Arguments {
+    /// Parses the listed arguments. An invalid one stays empty and makes [`Self::check`] fail, because a caller without
+    /// permission must be refused for that reason first.
+    pub(crate) fn parse(listed: &[Argument], headers: &HeaderMap, query: &Query, now_ms: UnixMs) -> Self {
+        let mut arguments = Self::default();
+        for argument in listed {
+            if let Err(error) = arguments.read(*argument, headers, query, now_ms) {
+                arguments.error.get_or_insert_with(|| Box::new(error));
+            }
+        }
+        arguments
+    }
+
+    /// Fails if an argument is invalid.
+    pub(crate) fn check(&self) -> Result<(), S3Error> {
+        self.error.as_deref().cloned().map_or(Ok(()), Err)
+    }
+
+    fn read(
+        &mut self,
+        argument: Argument,
+        headers: &HeaderMap,
+        query: &Query,
+        now_ms: UnixMs,
+    ) -> Result<(), S3Error> {
+        match argument {
+            Argument::Version => self.version_id = query.get("versionId").map(str::to_owned),
+            Argument::Upload => self.upload = upload_id(query.get("uploadId").unwrap_or("")),
+            Argument::Listing => {
+                let given = |name| query.has(name).then(|| name_parameter(query, name)).transpose();
+                self.prefix = given("prefix")?;
+                self.delimiter = given("delimiter")?;
+                self.max_keys = Some(page_size(query, "max-keys")?);
+            }
+            Argument::Condition => self.condition = write_condition(headers)?,
+            Argument::Bypass => {
+                let given = text(headers, "x-amz-bypass-governance-retention");
+                self.bypasses_governance = given.is_some_and(|text| text.trim().eq_ignore_ascii_case("true"));
+            }
+            Argument::Acl => {
+                self.acl = acl::of_headers(headers)?;
+                self.grants = self.acl.as_ref().map(Draft::canonical_grants).unwrap_or_default();
+            }
+            Argument::Tags => self.settings.tags = tags::of_headers(headers)?,
+            Argument::Lock => {
+                (self.settings.retention, self.settings.legal_hold) = lock::of_headers(headers, now_ms)?;
+            }
+            Argument::Class => self.storage_class = headers::storage_class(headers)?,
+            Argument::Encryption => {
+                self.encryption = Wish::of_headers(headers)?;
+                self.key_holder = self.encryption.as_ref().map(Wish::holder);
+            }
+            Argument::Redirect => self.redirect = headers::redirect(headers)?,
+            Argument::CopySource => {
+                self.copy_source = text(headers, COPY_SOURCE_HEADER).map(CopySource::parse).transpose()?;
+            }
+            Argument::Directives => {
+                self.replaces_metadata = replaces(headers, "x-amz-metadata-directive", "metadata")?;
+                self.replaces_tags = replaces(headers, "x-amz-tagging-directive", "tagging")? == Some(true);
+                if self.replaces_tags {
+                    self.read(Argument::Tags, headers, query, now_ms)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the arguments of a listing as the authorizer takes them.
+    pub(crate) fn listing(&self) -> Listing<'_> {
+        Listing {
+            prefix: self.prefix.as_deref(),
+            delimiter: self.delimiter.as_deref(),
+            max_keys: self.max_keys,
+        }
+    }
+
+    /// Returns the arguments of a write as the authorizer takes them.
+    pub(crate) fn writing(&self) -> Writing<'_> {
+        Writing {
+            is_partial: false,
+            condition: Some(&self.condition),
+            canned_acl: self.acl.as_ref().and_then(Draft::canned_name),
+            grants: &self.grants,
+            copy_source: self
+                .copy_source
+                .as_ref()
+                .map(|source| (source.bucket.as_str(), source.key.as_str())),
+            replaces_metadata: self.replaces_metadata,
+            redirect: self.redirect.as_deref(),
+            storage_class: self.storage_class,
+            encryption: self.key_holder.as_ref(),
+            is_upload_unknown: false,
+        }
+    }
+}
+
+/// Returns a header's value, or an empty text if that is not ASCII.
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or(""))
+}
+
+/// Reads a directive of a copy, and returns whether it is `REPLACE`.
+fn replaces(headers: &HeaderMap, name: &str, what: &str) -> Result<Option<bool>, S3Error> {
+    match text(headers, name) {
+        None => Ok(None),
+        Some("COPY") => Ok(Some(false)),
+        Some("REPLACE") => Ok(Some(true)),
+        Some(other) => Err(S3Error::invalid_argument(format!("Unknown {what} directive."), name, other)),
+    }
+}

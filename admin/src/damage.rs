@@ -1,17 +1,20 @@
-//! Finds what is damaged beyond repair, and names the keys that are affected.
+//! Finds what is damaged, and names the keys that are affected.
 //!
 //! * Keys with data that no datanode can provide. SCM knows the blocks, and OM knows their keys.
+//! * Keys with data that some of their datanodes cannot provide. They are at risk until repair has replaced it.
 //! * Rows of OM that cannot be read. If no other replica has them, the only remedy is to delete the key.
 //!
-//! Not here: damage that is repaired automatically (`scm`).
+//! Not here: repair (`scm`).
 
 use std::collections::BTreeSet;
 
-use wire::operator::{DeleteDamagedKey, ListDamagedRows, ListKeysOfBlocks, ListUnreadableBlocks, PAGE_MAX};
+use wire::operator::{
+    DamageScope, DeleteDamagedKey, ListDamagedRows, ListKeysOfBlocks, ListUnreadableBlocks, PAGE_MAX,
+};
 
 use crate::api::{Answer, Call, Operators, json};
 use crate::error::ApiError;
-use crate::view::{Damage, KeyRef};
+use crate::view::{Damage, KeyList, KeyRef};
 
 /// Maximum number of keys that are named.
 const KEYS_MAX: usize = 10_000;
@@ -20,14 +23,27 @@ pub(crate) async fn get(operators: &Operators, _call: &Call) -> Answer {
     json(find(operators, KEYS_MAX).await?)
 }
 
-/// Returns what is known to be damaged. The search ends after the page that brings the unreadable keys to `enough`.
+/// Returns what is known to be damaged. See [`keys`] for `enough`.
 pub(crate) async fn find(operators: &Operators, enough: usize) -> Result<Damage, ApiError> {
     let rows = operators.om(ListDamagedRows { max: PAGE_MAX }).await?;
+    let unreadable = keys(operators, DamageScope::AllReplicas, enough).await?;
+    let mut at_risk = keys(operators, DamageScope::SomeReplicas, enough).await?;
+    at_risk.keys.retain(|key| unreadable.keys.binary_search(key).is_err());
+    at_risk.truncate(enough);
+    Ok(Damage { unreadable_keys: unreadable.keys, has_more_keys: unreadable.has_more, rows, at_risk })
+}
+
+/// Returns the keys of unreadable blocks. The search ends after the page that brings their number to `enough`.
+pub(crate) async fn keys(
+    operators: &Operators,
+    scope: DamageScope,
+    enough: usize,
+) -> Result<KeyList, ApiError> {
     let mut keys = BTreeSet::new();
     let mut after = None;
     let mut has_more_keys = false;
     loop {
-        let blocks = operators.scm(ListUnreadableBlocks { after, max: PAGE_MAX }).await?;
+        let blocks = operators.scm(ListUnreadableBlocks { after, max: PAGE_MAX, scope }).await?;
         let is_last = blocks.len() < PAGE_MAX as usize;
         after = blocks.last().copied();
         if !blocks.is_empty() {
@@ -39,7 +55,7 @@ pub(crate) async fn find(operators: &Operators, enough: usize) -> Result<Damage,
             break;
         }
     }
-    Ok(Damage { unreadable_keys: keys.into_iter().collect(), has_more_keys, rows })
+    Ok(KeyList { keys: keys.into_iter().collect(), has_more: has_more_keys })
 }
 
 pub(crate) async fn delete_key(operators: &Operators, call: &Call) -> Answer {

@@ -1,5 +1,6 @@
 //! Routes for OM's own resources: the overview, the default replication, the keys of a container.
 
+use wire::block::Replication;
 use wire::ids::{ContainerId, LocalId};
 use wire::limits::BUCKET_CURRENT;
 use wire::operator::{
@@ -8,6 +9,7 @@ use wire::operator::{
 
 use crate::api::{Answer, Call, Operators, json};
 use crate::error::ApiError;
+use crate::scm;
 use crate::view::Page;
 
 pub(crate) async fn overview(operators: &Operators, _call: &Call) -> Answer {
@@ -20,7 +22,16 @@ pub(crate) async fn confirm_time(operators: &Operators, _call: &Call) -> Answer 
 
 /// Changes the default replication. Answers only when the change applies to everything written from now on.
 pub(crate) async fn set_default_replication(operators: &Operators, call: &Call) -> Answer {
-    operators.om(call.body::<SetDefaultReplication>()?).await?;
+    let request: SetDefaultReplication = call.body()?;
+    let effective = match request.replication {
+        None if request.bucket.is_some() => Some(operators.om(GetOmOverview {}).await?.default_replication),
+        replication => replication,
+    };
+    if effective == Some(Replication::Three) {
+        scm::check_three_datanodes(operators).await?;
+    }
+
+    operators.om(request).await?;
     // Gateways may use old settings of a bucket for this long. The extra tenth allows for clocks of different speed.
     tokio::time::sleep(BUCKET_CURRENT + BUCKET_CURRENT / 10).await;
     json(())

@@ -69,7 +69,7 @@ macro_rules! routes {
 pub const ROUTES: &[Route] = routes! {
     GET "/api/v1/openapi" openapi::get, "this API as an OpenAPI document";
     GET "/api/v1/status" status::get, "what is wrong, and the cluster at a glance";
-    GET "/api/v1/damage" damage::get, "keys that cannot be read, and damaged rows of OM";
+    GET "/api/v1/damage" damage::get, "keys that cannot be read or are at risk, and damaged rows of OM";
     POST "/api/v1/damage/delete-key" damage::delete_key, "delete a key with a damaged row", body "bucket, key";
     GET "/api/v1/access/refusals/{request_id}" access::explain, "why a gateway refused a request";
     POST "/api/v1/access/check" access::check, "whether a user may do something", body "user?, action, bucket?, key?, version_id?, address?, is_insecure?, headers?";
@@ -92,6 +92,7 @@ pub const ROUTES: &[Route] = routes! {
     POST "/api/v1/datanodes/{id}/recommission" scm::recommission, "let it take part again";
     POST "/api/v1/datanodes/{id}/forget" scm::forget, "strike off a dead or decommissioned one", body "force?";
     GET "/api/v1/datanodes/{id}/loss" scm::loss, "what lies there and nowhere else";
+    GET "/api/v1/datanodes/{id}/damage" scm::damaged_keys, "damaged keys in the containers that need it";
     GET "/api/v1/containers" scm::list_containers, "containers", query "after, max, state, datanode, health";
     POST "/api/v1/containers/raise" scm::raise, "raise containers of one replica to three", body "after?, max?";
     GET "/api/v1/containers/{id}" scm::get_container, "a container with its replicas";

@@ -6,13 +6,14 @@ use serde::Deserialize;
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::operator::{
-    CloseContainer, ContainerDetails, DatanodeInfo, DatanodeWish, GetContainers, GetRepair, GetScmOverview,
-    ListContainerKeys, ListContainers, ListDatanodes, ListPipelines, LivenessInfo, OperationalInfo, PAGE_MAX,
-    RaiseReplication, ReplicaInfo, SetDatanode,
+    CloseContainer, ContainerDetails, DamageScope, DatanodeInfo, DatanodeWish, GetContainers, GetRepair,
+    GetScmOverview, ListContainerKeys, ListContainers, ListDatanodes, ListPipelines, LivenessInfo,
+    OperationalInfo, PAGE_MAX, RaiseReplication, ReplicaInfo, SetDatanode,
 };
 use wire::scm::ContainerState;
 
 use crate::api::{Answer, Call, Operators, json};
+use crate::damage;
 use crate::error::ApiError;
 use crate::view::{Loss, Page};
 
@@ -137,6 +138,29 @@ pub(crate) async fn loss(operators: &Operators, call: &Call) -> Answer {
     }
 }
 
+/// Returns the first keys whose damage keeps a datanode from leaving.
+pub(crate) async fn damaged_keys(operators: &Operators, call: &Call) -> Answer {
+    let datanode = find(operators, call).await?.datanode.id;
+    let mut keys = damage::keys(operators, DamageScope::Needing(datanode), LOSS_KEYS_MAX).await?;
+    keys.truncate(LOSS_KEYS_MAX);
+    json(keys)
+}
+
+/// Refuses a request for three replicas if the cluster has too few datanodes for them.
+pub(crate) async fn check_three_datanodes(operators: &Operators) -> Result<(), ApiError> {
+    let all = operators.scm(ListDatanodes {}).await?;
+    let is_usable = |datanode: &&DatanodeInfo| {
+        datanode.operational == OperationalInfo::InService && datanode.liveness != LivenessInfo::Dead
+    };
+    match all.iter().filter(is_usable).count() {
+        3.. => Ok(()),
+        usable => Err(ApiError::Conflict(format!(
+            "three replicas need three datanodes, but this cluster has {usable} in service, so nothing was changed. Add \
+             or start datanodes first: `ferrozone admin datanode list` shows them"
+        ))),
+    }
+}
+
 fn lies_only_there(container: &ContainerDetails, datanode: DatanodeId) -> bool {
     let is_gone = matches!(container.state, ContainerState::Deleting | ContainerState::Deleted);
     let is_valid = |replica: &&ReplicaInfo| replica.state == "valid";
@@ -206,6 +230,7 @@ struct Raise {
 pub(crate) async fn raise(operators: &Operators, call: &Call) -> Answer {
     let body: Raise = call.body()?;
     let max = body.max.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
+    check_three_datanodes(operators).await?;
     json(operators.scm(RaiseReplication { after: body.after, max }).await?)
 }
 

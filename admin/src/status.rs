@@ -161,7 +161,10 @@ fn judged(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -> 
                 "replaced by itself from a whole one: ferrozone admin container list --health unhealthy",
             ));
         }
-        let is_told = status.damage.as_ref().is_some_and(|damage| !damage.unreadable_keys.is_empty());
+        let is_told = status
+            .damage
+            .as_ref()
+            .is_some_and(|damage| !damage.unreadable_keys.is_empty() || !damage.at_risk.keys.is_empty());
         if repair.beyond_repair > 0 && !is_told {
             found.push(warning(
                 count(repair.beyond_repair, "with a damaged replica and no whole one to repair it from"),
@@ -222,6 +225,13 @@ fn judge_damage(damage: &Damage, found: &mut Vec<Problem>) {
                 named(keys)
             ),
             "put them again from a copy of yours, or delete them; all of them: ferrozone admin damage",
+        ));
+    }
+    if !damage.at_risk.keys.is_empty() {
+        found.push(warning(
+            format!("keys are at risk, because their data is damaged or missing on some datanodes: {}", damage.at_risk),
+            "they can still be read, and no datanode that they need is decommissioned. If repair does not end this, \
+             download them and put them again; all of them: ferrozone admin damage",
         ));
     }
     let is_key = |row: &&DamagedRow| row.table == KEY_TABLE;
@@ -503,8 +513,12 @@ mod tests {
         let key = |number: u32| KeyRef { bucket: Some("b".to_owned()), key: Some(format!("{number:04}")) };
         let rows = wire::operator::DamagedRows { count: 0, rows: Vec::new() };
         let mut status = status_of(overview(1, None));
-        status.damage =
-            Some(Damage { unreadable_keys: (0..1000).map(key).collect(), has_more_keys: false, rows });
+        status.damage = Some(Damage {
+            unreadable_keys: (0..1000).map(key).collect(),
+            has_more_keys: false,
+            rows,
+            at_risk: Default::default(),
+        });
         let status = judged(status, 0, 90);
         assert!(status.problems[0].what.starts_with("1000 keys cannot be read"), "{:?}", status.problems);
         let damage = status.damage.unwrap();

@@ -59,7 +59,7 @@ pub struct ClusterStatus {
     pub damage: Option<Damage>,
 }
 
-/// What is damaged beyond repair.
+/// What is known to be damaged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Damage {
     /// Keys with data that no datanode can provide, in order.
@@ -68,6 +68,33 @@ pub struct Damage {
     pub has_more_keys: bool,
     /// Damaged rows of OM.
     pub rows: DamagedRows,
+    /// Keys that can be read, but whose data is damaged or missing on some of their datanodes.
+    #[serde(default)]
+    pub at_risk: KeyList,
+}
+
+/// The first keys of a list.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyList {
+    /// The keys, in order.
+    pub keys: Vec<KeyRef>,
+    /// Whether there are more.
+    pub has_more: bool,
+}
+
+impl KeyList {
+    /// Keeps at most `max` keys.
+    pub(crate) fn truncate(&mut self, max: usize) {
+        self.has_more |= self.keys.len() > max;
+        self.keys.truncate(max);
+    }
+}
+
+impl fmt::Display for KeyList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<String> = self.keys.iter().map(KeyRef::to_string).collect();
+        write!(f, "{}{}", names.join(", "), if self.has_more { " ..." } else { "" })
+    }
 }
 
 /// A key by its names, as far as they are known.

@@ -272,7 +272,15 @@ impl ScmService for Fake {
             Q::GetGroup(_) => ScmReply::GetGroup(group("scm")),
             Q::MembershipChange(_) => ScmReply::MembershipChange(()),
             Q::TransferLeadership(_) => ScmReply::TransferLeadership(()),
-            Q::ListDatanodes(_) => ScmReply::ListDatanodes(vec![datanode("d1", LivenessInfo::Dead)]),
+            Q::ListDatanodes(_) => {
+                let mut all = vec![datanode("d1", LivenessInfo::Dead)];
+                for number in 2..=4 {
+                    let mut live = datanode(&format!("d{number}"), LivenessInfo::Live);
+                    live.datanode.id = DatanodeId(Uuid::from_u128(number << 124));
+                    all.push(live);
+                }
+                ScmReply::ListDatanodes(all)
+            }
             Q::SetDatanode(_) => ScmReply::SetDatanode(()),
             Q::ListContainers(_) => ScmReply::ListContainers(vec![container(1)]),
             Q::GetContainers(get) => ScmReply::GetContainers(
@@ -515,6 +523,7 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ),
     ("POST", "/api/v1/datanodes/{id}/forget", "/api/v1/datanodes/d1/forget", "", "scm SetDatanode"),
     ("GET", "/api/v1/datanodes/{id}/loss", "/api/v1/datanodes/d1/loss", "", "om ListContainerKeys"),
+    ("GET", "/api/v1/datanodes/{id}/damage", "/api/v1/datanodes/d1/damage", "", "om ListKeysOfBlocks"),
     (
         "GET",
         "/api/v1/containers",

@@ -20,7 +20,7 @@ use uuid::Uuid;
 use wire::group::Member;
 use wire::host::HostPort;
 
-use crate::config::Config;
+use crate::config::{Config, Replicas};
 use crate::identity::check_private;
 
 /// A part of the service that a process can run.
@@ -205,6 +205,12 @@ impl Config {
             bail!("node.name must not be empty");
         }
         if !self.is_cluster() {
+            if matches!(self.om.replication, Replicas::Three) {
+                bail!(
+                    "om.replication is three, but a single server has one datanode and could store nothing; remove the \
+                     setting, or make a cluster with `ferrozone cluster init`"
+                );
+            }
             for role in [Role::Om, Role::Scm] {
                 if !self.has_role(role) {
                     let name = role.name();

@@ -80,8 +80,9 @@ fn every_noun_answers_with_a_table_and_with_json() {
         let shown = server.run("admin container show 1").good();
         (shown.contains("closed") && shown.contains("sealed")).then_some(())
     });
-    server.run("admin om set-replication three --bucket photos").good();
-    assert!(server.run("sh bucket info /s3v/photos").good().contains("3 datanodes"));
+    server.run("admin om set-replication three --bucket photos").refused(3);
+    server.run("admin om set-replication one --bucket photos").good();
+    assert!(server.run("sh bucket info /s3v/photos").good().contains("1 datanode"));
     server.run("admin om set-replication default --bucket photos").good();
     server.run("admin om transfer-leader --to 1").good();
     server.run("sh key delete /s3v/photos/a/b").good();

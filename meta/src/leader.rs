@@ -75,6 +75,7 @@ mod tests {
                         unknown_to_om,
                         token_keys,
                         is_space_short: false,
+                        wanted_lists: Vec::new(),
                     }))
                 }
                 ScmRequest::GrantLease(request) => {

@@ -22,7 +22,7 @@ use wire::block::{
 use wire::clock::{self, UnixMs};
 use wire::ids::{BlockId, ContainerId, Generation, LeaseId, SessionId};
 use wire::limits::BLOCK_TOKEN_LIFE_MS;
-use wire::scm::LocateContainers;
+use wire::scm::{LocateContainers, WantedBlockList};
 use wire::status::{Failure, Status};
 
 use crate::locations::LocationCache;
@@ -77,6 +77,8 @@ pub(crate) struct LeaderMemory {
     pub(crate) lifecycle: Mutex<LifecycleMemory>,
     /// Whether a datanode is short of space, as SCM last reported.
     is_space_short: AtomicBool,
+    /// The lists of live blocks that SCM last asked for and that were not sent yet.
+    pub(crate) wanted_lists: Mutex<Vec<WantedBlockList>>,
     /// Wakes the lease keeper.
     pub(crate) wanted: Notify,
     /// Counts changes of leases and token keys.
@@ -137,6 +139,7 @@ impl LeaderMemory {
             inspected: Mutex::default(),
             lifecycle: Mutex::default(),
             is_space_short: AtomicBool::new(false),
+            wanted_lists: Mutex::default(),
             wanted: Notify::new(),
             changed: watch::Sender::new(0),
         }

@@ -463,13 +463,28 @@ pub struct ContainerKeys {
 
 // Damaged data and the keys that need it.
 
-/// Lists the live blocks that no datanode can read at the moment, in ascending order. SCM answers this.
+/// Lists live blocks that datanodes cannot read at the moment, in ascending order. SCM answers this.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListUnreadableBlocks {
     /// Only blocks after this one. None begins with the first.
     pub after: Option<BlockId>,
     /// The maximum number of blocks, up to [`PAGE_MAX`].
     pub max: u32,
+    /// Which blocks to list.
+    #[serde(default)]
+    pub scope: DamageScope,
+}
+
+/// Which blocks [`ListUnreadableBlocks`] lists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum DamageScope {
+    /// Those that no reachable replica can read.
+    #[default]
+    AllReplicas,
+    /// Those that some replicas cannot read, but not all.
+    SomeReplicas,
+    /// Those that any replica cannot read, in the containers that still need this datanode.
+    Needing(DatanodeId),
 }
 
 /// Lists the keys that need these blocks. Blocks that no key needs are missing

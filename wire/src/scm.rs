@@ -83,6 +83,9 @@ pub struct LeasesSynced {
     /// Whether a datanode is short of space. Deleted blocks should then be freed soon.
     #[serde(default)]
     pub is_space_short: bool,
+    /// The lists of live blocks that SCM waits for. OM sends each as a [`LiveBlockList`].
+    #[serde(default)]
+    pub wanted_lists: Vec<WantedBlockList>,
 }
 
 /// OM hands over deleted blocks, after readers had enough time to finish.
@@ -175,6 +178,41 @@ impl CheckBlocks {
     }
 }
 
+/// SCM asks OM for live blocks of a container, which datanodes must read back before a replica is given up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WantedBlockList {
+    /// The container.
+    pub container: ContainerId,
+    /// The lowest id that the list must cover. OM decides where it ends.
+    pub first: LocalId,
+    /// The number that the answer must repeat.
+    pub ticket: u64,
+}
+
+/// OM answers a [`WantedBlockList`], from a linearizable view.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LiveBlockList {
+    /// See [`WantedBlockList::ticket`].
+    pub ticket: u64,
+    /// The blocks. The last list of a container covers the highest possible id.
+    pub blocks: CheckBlocks,
+}
+
+/// A datanode answers [`DatanodeAction::ReadBack`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlocksReadBack {
+    /// The datanode.
+    pub datanode: DatanodeId,
+    /// The container.
+    pub container: ContainerId,
+    /// The generation of the replica that was read.
+    pub generation: Generation,
+    /// The ticket of the command.
+    pub ticket: u64,
+    /// All listed blocks that are missing or damaged. Every byte of the others was read from the disk and is right.
+    pub unreadable: Vec<LocalId>,
+}
+
 service_calls! {
     /// A request to SCM and the type of its answer.
     trait ScmCall;
@@ -205,6 +243,8 @@ service_calls! {
     read GetScmOverview => ScmOverview,
     read CheckBlocks => (),
     read ListUnreadableBlocks => Vec<BlockId>,
+    once LiveBlockList => (),
+    once BlocksReadBack => (),
 }
 
 /// A datanode registers and reports all its replicas.
@@ -407,6 +447,13 @@ pub enum DatanodeAction {
     },
     /// Check whether these blocks are here, and report those that are missing.
     CheckBlocks(CheckBlocks),
+    /// Read these blocks of a CLOSED container from the disk, and answer with [`BlocksReadBack`].
+    ReadBack {
+        /// The number that the answer must repeat.
+        ticket: u64,
+        /// The blocks.
+        blocks: CheckBlocks,
+    },
 }
 
 /// A container as operators see it.

@@ -1,6 +1,6 @@
 //! `ferrozone admin damage | delete-damaged`: shows what is damaged beyond repair, and deletes such keys.
 
-use admin::view::Damage;
+use admin::view::{Damage, KeyRef};
 use serde_json::json;
 use wire::operator::DamagedKeyDeleted;
 
@@ -30,17 +30,19 @@ pub(super) async fn delete(screen: &Screen, key: &str) -> anyhow::Result<()> {
 
 fn text(damage: &Damage) -> String {
     let keys = &damage.unreadable_keys;
-    if keys.is_empty() && damage.rows.count == 0 {
+    if keys.is_empty() && damage.at_risk.keys.is_empty() && damage.rows.count == 0 {
         return "Nothing is known to be damaged beyond repair.\n".to_owned();
     }
     let mut parts = Vec::new();
     if !keys.is_empty() {
-        let rows = keys.iter().map(|key| {
-            [&key.bucket, &key.key].map(|name| name.clone().unwrap_or_else(|| "?".to_owned())).to_vec()
-        });
         let more = if damage.has_more_keys { "There are more: delete or replace these first.\n" } else { "" };
         let head = "Keys that cannot be read: put them again from a copy, or delete them.";
-        parts.push(format!("{head}\n\n{}{more}", table(&["bucket", "key"], rows)));
+        parts.push(format!("{head}\n\n{}{more}", key_table(keys)));
+    }
+    if !damage.at_risk.keys.is_empty() {
+        let more = if damage.at_risk.has_more { "There are more.\n" } else { "" };
+        let head = "Keys at risk: some of their datanodes cannot read them. If this lasts, download them and put them again.";
+        parts.push(format!("{head}\n\n{}{more}", key_table(&damage.at_risk.keys)));
     }
     if damage.rows.count > 0 {
         let rows = damage.rows.rows.iter().map(|row| {
@@ -53,9 +55,15 @@ fn text(damage: &Damage) -> String {
     parts.join("\n")
 }
 
+fn key_table(keys: &[KeyRef]) -> String {
+    let rows = keys.iter().map(|key| {
+        [&key.bucket, &key.key].map(|name| name.clone().unwrap_or_else(|| "?".to_owned())).to_vec()
+    });
+    table(&["bucket", "key"], rows)
+}
+
 #[cfg(test)]
 mod tests {
-    use admin::view::KeyRef;
     use wire::operator::{DamagedRow, DamagedRows};
 
     use super::*;
@@ -67,6 +75,7 @@ mod tests {
         let mut damage = Damage {
             unreadable_keys: vec![KeyRef { bucket: name("b"), key: name("x") }],
             has_more_keys: false,
+            at_risk: Default::default(),
             rows: DamagedRows { count: 1, rows: vec![row] },
         };
         assert_eq!(

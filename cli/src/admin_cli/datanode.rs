@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use admin::view::Loss;
+use admin::view::{KeyList, Loss};
 use clap::Subcommand;
 use serde_json::{Value, json};
 use wire::clock::{self, UnixMs};
@@ -145,15 +145,17 @@ async fn settled(
             Ok(answer) => {
                 answered = tokio::time::Instant::now();
                 let datanode: DatanodeInfo = crate::reach::read(answer.clone())?;
+                let damage = damage_text(screen, &datanode).await;
                 if !waiting.is_wanted() || datanode.operational == wanted {
-                    return screen.done(&answer, &standing_text(&datanode));
+                    let damage = damage.map(|damage| format!(" {damage}.")).unwrap_or_default();
+                    return screen.done(&answer, &format!("{}{damage}", standing_text(&datanode)));
                 }
                 if !is_on_its_way(&datanode) {
                     return Err(Refusal::conflict(standing_text(&datanode)).into());
                 }
                 let repair: Option<RepairInfo> = screen.api.get("/api/v1/repair").await.ok();
                 let all: Vec<DatanodeInfo> = screen.api.get("/api/v1/datanodes").await.unwrap_or_default();
-                let missing = missing_text(&datanode, repair.as_ref(), &all);
+                let missing = damage.unwrap_or_else(|| missing_text(&datanode, repair.as_ref(), &all));
                 if told != missing {
                     eprintln!("{} s: {missing}", began.elapsed().as_secs());
                     told = missing;
@@ -190,6 +192,23 @@ fn is_on_its_way(datanode: &DatanodeInfo) -> bool {
     matches!(datanode.operational, OperationalInfo::Decommissioning | OperationalInfo::EnteringMaintenance)
 }
 
+/// Names the damaged keys for which a datanode that is being taken out of service must wait, if there are any.
+async fn damage_text(screen: &Screen, datanode: &DatanodeInfo) -> Option<String> {
+    if !is_on_its_way(datanode) {
+        return None;
+    }
+    let path = format!("{}/damage", path(&datanode.datanode.id.to_string()));
+    let damaged: KeyList = screen.api.get(&path).await.ok()?;
+    (!damaged.keys.is_empty()).then(|| {
+        format!(
+            "{} must wait, because replicas of these keys are damaged or missing: {}. If repair does not end this, \
+             `ferrozone admin damage` says what to do",
+            name(datanode),
+            crate::show::printable(&damaged.to_string())
+        )
+    })
+}
+
 /// Says what still keeps a datanode from being switched off.
 fn missing_text(datanode: &DatanodeInfo, repair: Option<&RepairInfo>, all: &[DatanodeInfo]) -> String {
     let mut text = format!(
@@ -219,7 +238,9 @@ fn missing_text(datanode: &DatanodeInfo, repair: Option<&RepairInfo>, all: &[Dat
             && other.liveness == LivenessInfo::Live
             && other.operational == OperationalInfo::InService
     };
-    if repair.copies.is_empty() {
+    if repair.copies.is_empty() && repair.under_replicated == 0 {
+        text.push_str("; the replicas that stay are being read back");
+    } else if repair.copies.is_empty() {
         text.push_str(&format!(
             "; {} in service could take them: each needs one without a replica of it and with room",
             count(all.iter().filter(takes).count() as u64, "other datanode")

@@ -266,6 +266,7 @@ impl ScmService for GrantingScm {
                 unknown_to_om: Vec::new(),
                 token_keys: vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }],
                 is_space_short: false,
+                wanted_lists: Vec::new(),
             })),
             ScmRequest::LogDeletions(_) => Ok(ScmReply::LogDeletions(())),
             ScmRequest::ListRetirable(_) => Ok(ScmReply::ListRetirable(Vec::new())),

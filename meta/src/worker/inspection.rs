@@ -5,6 +5,8 @@
 //! Without it, operators would hear from users about damaged rows and missing blocks. Blocks are missing
 //! after an older backup of the metadata was restored, because it names blocks that were deleted since.
 //!
+//! SCM also asks for the live blocks of single containers, before it gives up one of their replicas.
+//!
 //! Damaged rows are recorded only on a sole voter. A replica with peers ends itself when it meets one (see
 //! `server`), and the inspection must not end several replicas at once.
 //!
@@ -17,9 +19,10 @@ use consensus::{ReadView, Rows, StoreError, Table};
 use platform::task;
 use wire::clock;
 use wire::ids::{BlockId, LocalId};
-use wire::scm::{CHECKED_BLOCKS_MAX, CheckBlocks};
+use wire::scm::{CHECKED_BLOCKS_MAX, CheckBlocks, LiveBlockList, WantedBlockList};
 use wire::status::{Failure, Status};
 
+use crate::error::failure_of;
 use crate::leases::LeaderMemory;
 use crate::schema::{BLOCK, BlockRow, BlockState, TABLES, decode};
 use crate::server::Om;
@@ -27,6 +30,8 @@ use crate::state::after;
 
 /// Maximum number of rows that one turn reads. This takes some ten milliseconds.
 const ROWS_MAX: usize = 20_000;
+/// Number of bytes of blocks after which a list that SCM asked for ends. A datanode reads them all before it answers.
+const LIST_BYTES: u64 = 512 << 20;
 /// Pause between two complete passes, in milliseconds.
 const PAUSE_MS: u64 = 24 * 3600 * 1000;
 
@@ -51,6 +56,14 @@ struct Page {
 }
 
 pub(super) async fn inspect(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
+    let wanted_lists = std::mem::take(&mut *memory.wanted_lists.lock());
+    for wanted in wanted_lists {
+        if let Err(failure) = send_list(om, memory, wanted).await {
+            // SCM asks again.
+            tracing::debug!(container = %wanted.container, %failure, "a list of live blocks was not sent");
+        }
+    }
+
     let now_ms = clock::steady_ns() / 1_000_000;
     let place = memory.inspected();
     if now_ms < place.not_before_ms {
@@ -76,6 +89,59 @@ pub(super) async fn inspect(om: &Om, memory: &LeaderMemory) -> Result<u64, Failu
     let rest = Place { not_before_ms: now_ms.saturating_add(PAUSE_MS), ..Place::default() };
     memory.set_inspected(page.next.unwrap_or(rest));
     Ok(page.rows as u64)
+}
+
+async fn send_list(om: &Om, memory: &LeaderMemory, wanted: WantedBlockList) -> Result<(), Failure> {
+    // The view is linearizable, because SCM may give up the last copy of a block that the list leaves out.
+    let blocks = om.read_many(false, move |view| Ok(list_live(view, wanted)?)).await.map_err(failure_of)?;
+    memory.call(LiveBlockList { ticket: wanted.ticket, blocks }).await
+}
+
+/// Returns the next live blocks of one container. A block with a damaged row counts as live.
+fn list_live(rows: &impl Rows, wanted: WantedBlockList) -> Result<CheckBlocks, StoreError> {
+    let WantedBlockList { container, first, .. } = wanted;
+    let mut list = CheckBlocks { container, first, last: LocalId(u64::MAX), live: Vec::new() };
+    let [from, to] = [first, list.last].map(|local| BlockId { container, local }.to_row_key());
+
+    let (mut count, mut bytes) = (0, 0);
+    let mut take = |row_key: &[u8], row: Option<BlockRow>| {
+        let Some(id) = row_key.first_chunk() else { return ControlFlow::Continue(()) };
+        let local = BlockId::from_row_key(*id).local;
+        if row.as_ref().is_none_or(|row| row.state == BlockState::Owned) {
+            push_live(&mut list, local);
+            bytes += row.map_or(0, |row| row.length);
+        }
+        count += 1;
+        if count < CHECKED_BLOCKS_MAX && bytes < LIST_BYTES {
+            return ControlFlow::Continue(());
+        }
+        list.last = local;
+        ControlFlow::Break(())
+    };
+
+    let mut from = from.to_vec();
+    while let Err(error) = rows.scan(BLOCK, &from, Some(&to), &mut |row_key, value| {
+        take(row_key, decode(BLOCK, row_key, value).ok())
+    }) {
+        // If the row's key is damaged too, it does not tell where to continue.
+        let row_key = match error {
+            StoreError::Corrupt { row_key, .. } if from <= row_key && row_key[..] < to[..] => row_key,
+            error => return Err(error),
+        };
+        if take(&row_key, None).is_break() {
+            break;
+        }
+        from = after(&row_key);
+    }
+    Ok(list)
+}
+
+/// Appends a block to a list whose ids are all lower.
+fn push_live(list: &mut CheckBlocks, local: LocalId) {
+    match list.live.last_mut() {
+        Some((first, count)) if first.0 + u64::from(*count) == local.0 => *count += 1,
+        _ => list.live.push((local, 1)),
+    }
 }
 
 fn read_page(view: &ReadView, mut place: Place) -> Result<Page, StoreError> {
@@ -161,10 +227,7 @@ impl LiveBlocks {
             return;
         }
         self.count += 1;
-        match open.live.last_mut() {
-            Some((first, count)) if first.0 + u64::from(*count) == block.local.0 => *count += 1,
-            _ => open.live.push((block.local, 1)),
-        }
+        push_live(open, block.local);
     }
 
     fn close(&mut self, last: LocalId) {
@@ -192,18 +255,42 @@ mod tests {
         CheckBlocks { container: ContainerId(container), first: LocalId(first), last: LocalId(last), live }
     }
 
-    #[test]
-    fn lists_cover_their_containers_without_a_gap() {
-        let row = |state| BlockRow {
+    fn row(state: BlockState) -> BlockRow {
+        BlockRow {
             state,
             owner: WriteId::default(),
             bucket: BucketId(1),
             references: 1,
-            length: 1,
+            length: LIST_BYTES / 2,
             committed_index: 1,
             committed_ms: 1,
             key: None,
+        }
+    }
+
+    #[test]
+    fn lists_for_scm_are_bounded_and_name_blocks_with_damaged_rows() {
+        let row_key = |container, local| {
+            BlockId { container: ContainerId(container), local: LocalId(local) }.to_row_key()
         };
+        let mut store = consensus::MemoryStore::new(TABLES);
+        for (container, local) in [(1, 1), (2, 1), (2, 2), (2, 3), (2, 4), (2, 7), (3, 1)] {
+            let state = if local == 2 { BlockState::Freed } else { BlockState::Owned };
+            store.write(|batch| batch.put(BLOCK, &row_key(container, local), &encode(&row(state)))).unwrap();
+        }
+        store.corrupt_row(BLOCK, &row_key(2, 3));
+
+        let list = |first| {
+            let wanted = WantedBlockList { container: ContainerId(2), first: LocalId(first), ticket: 1 };
+            list_live(&store.view(), wanted).unwrap()
+        };
+        assert_eq!(list(0), check(2, 0, 4, &[(1, 1), (3, 2)]));
+        assert_eq!(list(5), check(2, 5, u64::MAX, &[(7, 1)]));
+        assert_eq!(list(8), check(2, 8, u64::MAX, &[]));
+    }
+
+    #[test]
+    fn lists_cover_their_containers_without_a_gap() {
         let rows = [(1, 5, true), (1, 6, true), (1, 7, false), (1, 9, true), (2, 4, false), (3, 1, true)];
         let list = |begun: &[u8], rows: &[(u64, u64, bool)], is_over| {
             let mut live = LiveBlocks::begin(begun);

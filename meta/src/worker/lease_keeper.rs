@@ -77,6 +77,7 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     let synced = memory.call(SyncLeases { held, ended: returned.clone() }).await?;
     memory.set_token_keys(synced.token_keys);
     memory.set_space_short(synced.is_space_short);
+    *memory.wanted_lists.lock() = synced.wanted_lists;
     let mut done = 0;
     if !returned.is_empty() {
         done += returned.len() as u64;

@@ -10,7 +10,7 @@
 //! | upload expiry | forgets completed uploads |
 //! | container retirement | declares containers empty that nothing uses, and tells SCM |
 //! | lifecycle | removes what the lifecycle rules of buckets name |
-//! | inspection | reads all rows, and has datanodes check that they have all blocks in use |
+//! | inspection | reads all rows, and has datanodes check that they have all blocks in use; lists these blocks when SCM asks |
 //!
 //! Every step is bounded and idempotent. A step that fails is repeated at the next turn. Workers run only on
 //! the leader and are aborted when it stops leading. Two leaders at once do no harm, because only one of them

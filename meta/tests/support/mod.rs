@@ -116,6 +116,7 @@ impl ScmService for FakeScm {
                     unknown_to_om: Vec::new(),
                     token_keys,
                     is_space_short: state.is_space_short,
+                    wanted_lists: Vec::new(),
                 }))
             }
             ScmRequest::LogDeletions(request) => {

@@ -207,6 +207,7 @@ fn pass_on(node: &Node, queue: &mpsc::Sender<DatanodeCommand>, commands: Vec<Dat
 /// Carries out SCM's commands, one after the other.
 pub(crate) async fn command_loop(
     node: Arc<Node>,
+    scm: Arc<dyn ScmService>,
     datanodes: Arc<Datanodes>,
     mut queue: mpsc::Receiver<DatanodeCommand>,
 ) {
@@ -215,19 +216,29 @@ pub(crate) async fn command_loop(
         if !node.accepts_term(&command) {
             continue;
         }
-        let order = copy_order(&command);
-        let house = node.clone();
-        let ended = platform::task::spawn_blocking(move || obey_one(&house, command)).await;
-        let is_to_copy = ended.unwrap_or_else(|_| {
+        let (house, obeyed) = (node.clone(), command.clone());
+        let ended = platform::task::spawn_blocking(move || obey_one(&house, obeyed)).await;
+        let needs_task = ended.unwrap_or_else(|_| {
             tracing::error!("a command of SCM panicked");
             false
         });
-        if let Some(order) = order.filter(|_| is_to_copy) {
-            let copying = platform::task::spawn(copy::run(node.clone(), datanodes.clone(), order));
-            let mut tasks = node.tasks.lock();
-            tasks.retain(|task| !task.is_finished());
-            tasks.push(copying);
+        if !needs_task {
+            continue;
         }
+
+        // Copies and read-backs take long, so other commands do not wait for them.
+        let task = match (copy_order(&command), command.action) {
+            (Some(order), _) => platform::task::spawn(copy::run(node.clone(), datanodes.clone(), order)),
+            (None, DatanodeAction::ReadBack { ticket, blocks }) => {
+                let read =
+                    verify::run_read_back(node.clone(), scm.clone(), command.generation, ticket, blocks);
+                platform::task::spawn(read)
+            }
+            (None, _) => continue,
+        };
+        let mut tasks = node.tasks.lock();
+        tasks.retain(|task| !task.is_finished());
+        tasks.push(task);
     }
 }
 
@@ -257,10 +268,10 @@ impl Node {
     }
 }
 
-/// Carries out or refuses one command. Returns whether a copy must be started.
+/// Carries out or refuses one command. Returns whether a copy or a read-back must be started.
 fn obey_one(node: &Node, command: DatanodeCommand) -> bool {
     let (id, generation) = (command.container, command.generation);
-    let mut is_to_copy = false;
+    let mut needs_task = false;
     let done = match &command.action {
         DatanodeAction::Close => standing(node, id, generation)
             .and_then(|found| found.map_or(Ok(()), |found| deletion::close(&found))),
@@ -274,8 +285,17 @@ fn obey_one(node: &Node, command: DatanodeCommand) -> bool {
             // The replica is not here, as its reports tell SCM. There is nothing to check.
             _ => Ok(()),
         },
+        // A copy has replaced the replica and then failed to enter the index. No report has told SCM that it is gone.
+        DatanodeAction::ReadBack { .. } if node.container(id).is_err() && node.is_buried(id, generation) => {
+            node.answer(id, generation, ReplicaCondition::Dropped);
+            Ok(())
+        }
+        DatanodeAction::ReadBack { ticket, .. } => {
+            needs_task = node.read_backs.take(*ticket);
+            Ok(())
+        }
         DatanodeAction::CopyReplica { .. } => {
-            is_to_copy = copy_order(&command).is_some_and(|order| take_order(node, &order));
+            needs_task = copy_order(&command).is_some_and(|order| take_order(node, &order));
             Ok(())
         }
     };
@@ -284,7 +304,7 @@ fn obey_one(node: &Node, command: DatanodeCommand) -> bool {
     }
     node.changes.add(id);
     node.changes.urgent.notify_one();
-    is_to_copy
+    needs_task
 }
 
 /// Returns the replica that a command is for, or None if the command was answered without it.

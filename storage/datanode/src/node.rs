@@ -25,6 +25,7 @@ use crate::heartbeat;
 use crate::layout::LAYOUT_CURRENT;
 use crate::metrics;
 use crate::open::{LeftOut, create_container, open_disks};
+use crate::verify::ReadBacks;
 use platform::actor::Ended;
 use platform::disk::{Directory, DiskIo};
 use platform::task;
@@ -59,6 +60,8 @@ pub(crate) struct Node {
     pub(crate) creating: Mutex<()>,
     /// Copies of replicas from other datanodes.
     pub(crate) copies: Copies,
+    /// Read-backs that SCM has ordered.
+    pub(crate) read_backs: ReadBacks,
     /// Limits the number of replicas sent to other datanodes at once.
     pub(crate) fetches: Arc<Semaphore>,
     /// Answers to commands for replicas that are not here, kept until SCM has received them.
@@ -129,6 +132,7 @@ impl Datanode {
                 tombstones: Mutex::new(opened.tombstones),
                 creating: Mutex::new(()),
                 copies: Copies::new(copies_max),
+                read_backs: ReadBacks::new(),
                 fetches: Arc::new(Semaphore::new(FETCHES_MAX)),
                 answers: Mutex::default(),
                 keys: RwLock::default(),
@@ -157,8 +161,8 @@ impl Datanode {
     /// `datanodes`. Call it once, inside a runtime.
     pub fn start(&self, scm: Arc<dyn ScmService>, datanodes: Arc<Datanodes>) {
         let (commands, queue) = heartbeat::commands();
-        let report = task::spawn_vital(heartbeat::report_loop(self.node.clone(), scm, commands));
-        let obey = task::spawn_vital(heartbeat::command_loop(self.node.clone(), datanodes, queue));
+        let report = task::spawn_vital(heartbeat::report_loop(self.node.clone(), scm.clone(), commands));
+        let obey = task::spawn_vital(heartbeat::command_loop(self.node.clone(), scm, datanodes, queue));
         let keep = task::spawn_vital(heartbeat::housekeeping_loop(self.node.clone()));
         self.node.tasks.lock().extend([report, obey, keep]);
     }

@@ -3,6 +3,7 @@
 //! * [`Datanode::read_back`] reads every byte of a block from its disk, past the page cache.
 //! * [`check_blocks`] checks that all blocks that OM lists as live are here. Missing ones are named in the replica's
 //!   report, which shows them to the operator.
+//! * [`run_read_back`] reads every byte of the listed blocks and tells SCM which it could not read.
 //!
 //! Invariant: a block that differs from what was acknowledged makes its replica unhealthy, and SCM replaces it.
 //!
@@ -11,18 +12,108 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use client::service::{ScmService, call_scm};
+use parking_lot::Mutex;
+use platform::task;
+use tokio::sync::Semaphore;
 use wire::chunk::chunk_count;
 use wire::ids::{BlockId, Generation, LocalId};
-use wire::scm::CheckBlocks;
+use wire::scm::{BlocksReadBack, CheckBlocks};
 use wire::status::Failure;
 
 use crate::container::Container;
+use crate::deletion;
 use crate::error::BlockError;
-use crate::node::Datanode;
+use crate::node::{Datanode, Node};
 use crate::read::{RUN_CHUNKS, Reader};
 
 /// Maximum number of bytes of blocks found damaged earlier that one check reads again. The rest waits for the next.
 const READ_AGAIN_BYTES_MAX: u64 = 256 << 20;
+/// Maximum number of SCM's read-backs that wait or run. SCM repeats those that find no place.
+const READ_BACKS_MAX: usize = 16;
+/// Maximum number of them that read at once, so that the disks still serve clients.
+const READING_MAX: usize = 2;
+
+/// The read-backs that SCM has ordered and that are not answered yet.
+pub(crate) struct ReadBacks {
+    tickets: Mutex<BTreeSet<u64>>,
+    places: Semaphore,
+}
+
+impl ReadBacks {
+    pub(crate) fn new() -> Self {
+        Self { tickets: Mutex::default(), places: Semaphore::new(READING_MAX) }
+    }
+
+    /// Records an order. Returns false if it is a repeat or finds no place.
+    pub(crate) fn take(&self, ticket: u64) -> bool {
+        let mut tickets = self.tickets.lock();
+        tickets.len() < READ_BACKS_MAX && tickets.insert(ticket)
+    }
+}
+
+/// Carries out an order that [`ReadBacks::take`] accepted. After a failure SCM gets no answer and repeats the order.
+pub(crate) async fn run_read_back(
+    node: Arc<Node>,
+    scm: Arc<dyn ScmService>,
+    generation: Generation,
+    ticket: u64,
+    blocks: CheckBlocks,
+) {
+    let container = blocks.container;
+    let answered = async {
+        let place = node.read_backs.places.acquire().await;
+        let reader = node.clone();
+        let read = task::spawn_blocking(move || find_unreadable(&reader, generation, &blocks)).await;
+        drop(place);
+
+        let unreadable = read.map_err(|_| BlockError::Stopping)??;
+        call_scm(&*scm, BlocksReadBack { datanode: node.id, container, generation, ticket, unreadable }).await
+    };
+    if let Err(failure) = answered.await {
+        tracing::info!(%container, %failure, "a read-back was not completed");
+    }
+    node.read_backs.tickets.lock().remove(&ticket);
+}
+
+/// Reads the listed blocks from the disk. Records and returns those that are missing or damaged. Blocking.
+fn find_unreadable(
+    node: &Node,
+    generation: Generation,
+    blocks: &CheckBlocks,
+) -> Result<Vec<LocalId>, BlockError> {
+    let container = node.container(blocks.container)?;
+    if container.header.generation != generation {
+        return Err(BlockError::NoContainer(blocks.container));
+    }
+    // A replica that was away while its container was closed is still open. It can be read even if it cannot be sealed.
+    if let Err(error) = deletion::close(&container) {
+        tracing::info!(container = %container.id(), %error, "a replica was read back without its seal");
+    }
+    drop_cached(&container)?;
+
+    let (mut whole, mut missing, mut unreadable) = (BTreeSet::new(), Vec::new(), Vec::new());
+    for local in blocks.live_ids() {
+        if node.is_stopping() {
+            return Err(BlockError::Stopping);
+        }
+        match read_block(&container, local) {
+            Ok(_) => {
+                whole.insert(local);
+            }
+            Err(BlockError::NoBlock(_)) => missing.push(local),
+            // The reader has recorded the damage.
+            Err(BlockError::Corrupt(..) | BlockError::Unreadable) => unreadable.push(local),
+            // Other errors say nothing about the block, and SCM must not take it for lost here.
+            Err(error) => return Err(error),
+        }
+    }
+
+    unreadable.extend(&missing);
+    container.forget_unreadable(|local| whole.contains(&local));
+    container.set_missing(blocks.first..=blocks.last, missing);
+    Ok(unreadable)
+}
 
 impl Datanode {
     /// Reads a block of one replica back, checks it and returns its length. Blocking.
@@ -39,7 +130,15 @@ impl Datanode {
 }
 
 fn read_back(container: &Arc<Container>, local: LocalId) -> Result<u64, BlockError> {
-    container.file()?.drop_cached(u64::MAX).map_err(|error| container.read_failed(error))?;
+    drop_cached(container)?;
+    read_block(container, local)
+}
+
+fn drop_cached(container: &Arc<Container>) -> Result<(), BlockError> {
+    container.file()?.drop_cached(u64::MAX).map_err(|error| container.read_failed(error))
+}
+
+fn read_block(container: &Arc<Container>, local: LocalId) -> Result<u64, BlockError> {
     let reader = Reader::whole(container.pin(local)?);
     let length = reader.length();
     let crcs = reader.read_list()?;

@@ -1,4 +1,4 @@
-//! Finds blocks that no replica can return, for operators.
+//! Finds blocks that replicas cannot return, for operators.
 //!
 //! ```text
 //!   OM --CheckBlocks--> [waits here] --with a heartbeat's answer--> each datanode with a VALID replica
@@ -16,7 +16,7 @@ use std::ops::ControlFlow;
 
 use consensus::Rows;
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId};
-use wire::operator::{ListUnreadableBlocks, PAGE_MAX};
+use wire::operator::{DamageScope, ListUnreadableBlocks, PAGE_MAX};
 use wire::scm::{
     CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand, ReplicaCondition, UNREADABLE_BLOCKS_MAX,
 };
@@ -148,13 +148,14 @@ impl Scm {
             .lock()
             .gone
             .range(ContainerId(before)..)
+            .filter(|_| request.scope == DamageScope::AllReplicas)
             .flat_map(|(id, locals)| in_containers(*id, locals.iter().copied().collect()))
             .filter(is_wanted)
             .take(max)
             .collect();
         let mut count = 0;
         self.look_at_each(leader, &view, ContainerId(before), |scene, id, row| {
-            let blocks = in_containers(id, scene.unreadable(id, row)).filter(is_wanted);
+            let blocks = in_containers(id, scene.damaged_blocks(id, row, request.scope)).filter(is_wanted);
             let known = found.len();
             found.extend(blocks.take(max - count));
             count += found.len() - known;
@@ -168,6 +169,33 @@ impl Scm {
 }
 
 impl<R: Rows> Scene<'_, R> {
+    fn damaged_blocks(&self, id: ContainerId, row: &ContainerRow, scope: DamageScope) -> Vec<LocalId> {
+        let reports = row.valid().filter_map(|replica| self.stored(id, replica));
+        let anywhere: BTreeSet<LocalId> =
+            reports.flat_map(|report| report.unreadable.iter().copied()).collect();
+        match scope {
+            _ if anywhere.is_empty() => Vec::new(),
+            DamageScope::AllReplicas => self.unreadable(id, row),
+            DamageScope::SomeReplicas => {
+                anywhere.difference(&self.unreadable(id, row).into_iter().collect()).copied().collect()
+            }
+            DamageScope::Needing(datanode) if self.needs(id, row, datanode) => anywhere.into_iter().collect(),
+            DamageScope::Needing(_) => Vec::new(),
+        }
+    }
+
+    /// Whether the replica on `datanode` may have a block that no reachable VALID replica can return.
+    pub(crate) fn may_have_last_copy(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        datanode: DatanodeId,
+    ) -> bool {
+        let report = self.fleet.stored(datanode, id);
+        let may_have = |local| report.is_none_or(|report| !report.unreadable.contains(&local));
+        row.kept_on(datanode).is_some() && self.unreadable(id, row).into_iter().any(may_have)
+    }
+
     /// Returns the blocks that no reachable replica can return. A replica that has not reported yet may have them all.
     fn unreadable(&self, id: ContainerId, row: &ContainerRow) -> Vec<LocalId> {
         if matches!(row.state, ContainerState::Deleting | ContainerState::Deleted) {

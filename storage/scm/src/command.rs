@@ -51,6 +51,10 @@ pub(crate) enum Command {
     ForgetDatanode(ForgetDatanode),
     /// Makes up for a lost end of this log.
     MakeUpForLoss(MakeUpForLoss),
+    /// Lists what a datanode has of a container as INVALID, so that it is not deleted without a read-back.
+    KeepReplica(KeepReplica),
+    /// Makes an INVALID replica VALID, because it has the last copy of a block.
+    ReinstateReplica(ReinstateReplica),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -156,6 +160,21 @@ pub(crate) struct EndCopy {
     pub(crate) generation: Generation,
     /// The last deletion transaction it has made durable.
     pub(crate) deletion_done: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeepReplica {
+    pub(crate) container: ContainerId,
+    /// A copy that is given up, or a replica that has no row.
+    pub(crate) replica: (DatanodeId, Generation),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReinstateReplica {
+    pub(crate) container: ContainerId,
+    pub(crate) replica: (DatanodeId, Generation),
+    /// The generation of its file. After a failed copy this is not the generation of its row.
+    pub(crate) stored: Generation,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,6 +14,7 @@ use wire::ids::{ContainerId, DatanodeId, Generation};
 use wire::scm::{DiskReport, ReplicaCondition, ReplicaReport};
 
 use crate::config::ScmConfig;
+use crate::read_back::ReadBacks;
 
 /// How long ago a datanode last reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,6 +65,8 @@ pub(crate) enum OrderKind {
     Close,
     Copy,
     Drop,
+    /// With its ticket.
+    ReadBack(u64),
 }
 
 /// A copy under way, as this leader has watched it.
@@ -81,6 +84,7 @@ pub(crate) struct Fleet {
     since_ns: u64,
     nodes: BTreeMap<DatanodeId, Node>,
     copies: BTreeMap<(DatanodeId, Life), CopyProgress>,
+    pub(crate) read_backs: ReadBacks,
 }
 
 /// What a datanode reports of itself, in registrations and heartbeats alike.
@@ -105,7 +109,12 @@ impl Node {
 impl Fleet {
     /// Creates the empty fleet of a leader that begins now.
     pub(crate) fn new(now_ns: u64) -> Self {
-        Self { since_ns: now_ns, nodes: BTreeMap::new(), copies: BTreeMap::new() }
+        Self {
+            since_ns: now_ns,
+            nodes: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            read_backs: ReadBacks::default(),
+        }
     }
 
     /// Records the full report of a datanode that has started, or that registers again.
@@ -178,6 +187,15 @@ impl Fleet {
         generation: Generation,
     ) -> Option<&ReplicaReport> {
         self.nodes.get(&id)?.replicas.get(&(container, generation))
+    }
+
+    /// Returns the report of the datanode's replica of a container, of any generation, if it can be read at least in part.
+    pub(crate) fn stored(&self, id: DatanodeId, container: ContainerId) -> Option<&ReplicaReport> {
+        let lives = self.nodes.get(&id)?.replicas.range((container, Generation(0))..);
+        let mut reports = lives.map(|(_, report)| report).take_while(|report| report.container == container);
+        reports.find(|report| {
+            matches!(report.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified)
+        })
     }
 
     /// Whether the datanode's reports in this term still show anything of the container up to this generation: a

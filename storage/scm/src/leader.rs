@@ -43,7 +43,8 @@ pub(crate) struct Leader {
     pub(crate) fleet: Mutex<Fleet>,
     /// Allows one grant at a time. Two at once would each open a container where one is enough.
     pub(crate) granting: tokio::sync::Mutex<()>,
-    /// Allows one pass over the reports at a time. Two at once would propose the same commands.
+    /// Allows one pass over the reports at a time. Two at once could each give up a replica that the other
+    /// counts on.
     attending: tokio::sync::Mutex<()>,
     /// Allows one change of a datanode's state at a time. What follows from one request must not undo the next.
     pub(crate) wishing: tokio::sync::Mutex<()>,
@@ -135,6 +136,7 @@ impl Scm {
         let view = self.view()?;
         let now_ns = self.clock().steady_ns();
         watch_copies(&mut leader.fleet.lock(), &view, now_ns).map_err(|error| store_failure(&error))?;
+        self.propose_all(self.decide(leader, &view, |scene| scene.keep_unlisted())?).await?;
         self.attend(leader, None).await?;
         self.pass_on(leader).await?;
         let view = self.view()?;
@@ -169,23 +171,27 @@ impl Scm {
         let no_wish_meanwhile = leader.wishing.lock().await;
         let view = self.view()?;
         let after = leader.pass.lock().after;
-        let (commands, is_whole) = self.decide(leader, &view, |scene| {
+        let (to_attend, is_whole) = self.decide(leader, &view, |scene| {
             let (rows, is_whole) = next_rows(&view, after, self.config().look_step)?;
-            let mut commands = Vec::new();
+            let mut to_attend = Vec::new();
             let mut pass = leader.pass.lock();
             for (id, row) in &rows {
                 pass.findings.add(scene, *id, row);
-                commands.extend(scene.tend(*id, row));
+                if !scene.tend(*id, row).is_empty() {
+                    to_attend.push(*id);
+                }
             }
             pass.after = rows.last().map_or(ContainerId(0), |(id, _)| *id);
             if is_whole {
                 *pass = Pass { last: Some(Arc::new(std::mem::take(&mut pass.findings))), ..Pass::default() };
             }
-            Ok((commands, is_whole))
+            Ok((to_attend, is_whole))
         })?;
         drop(view);
         drop(no_wish_meanwhile);
-        self.propose_all(commands).await?;
+        for id in to_attend {
+            self.attend(leader, Some([id].into())).await?;
+        }
         if is_whole {
             self.conclude_pass(leader).await?;
         }
@@ -199,6 +205,9 @@ impl Scm {
         metrics::repair(&findings);
         let view = self.view()?;
         let seed = wire::random::u64();
+        let plan = self.decide(leader, &view, |scene| scene.plan_read_backs(&findings.to_read_back, seed))?;
+        leader.fleet.lock().read_backs.update(plan, self.clock().steady_ns());
+
         let commands = self.decide(leader, &view, |scene| {
             let mut commands = scene.begin_copies(&findings.shortages, seed)?;
             for (id, row) in &scene.nodes {
@@ -382,6 +391,13 @@ fn log_state_change(command: &Command) {
         }
         Command::EndCopy(copy) => {
             tracing::info!(container = copy.container.0, datanode = %copy.datanode, "a copy is verified");
+        }
+        Command::KeepReplica(keep) => {
+            tracing::info!(container = keep.container.0, replica = ?keep.replica, "kept a replica that does not count");
+        }
+        Command::ReinstateReplica(back) => {
+            let (container, datanode) = (back.container.0, back.replica.0);
+            tracing::warn!(container, %datanode, "reinstated a replica that has the last copy of a block");
         }
         Command::DeleteReplicas(drop) => {
             tracing::info!(container = drop.container.0, replicas = ?drop.replicas, "dropping replicas");

@@ -11,6 +11,7 @@
 //! * `state/`: the core, one file per noun. `command`: what the log holds. `schema`: tables and rows.
 //! * `prepare`: the leader's decisions about leases and closing. `replication`: those about replicas. `placement`:
 //!   which datanodes hold them. `orders`: what datanodes must do. All of these depend only on rows and reports.
+//! * `read_back`: the proof that a replica can be given up. `checks`: which blocks cannot be read.
 //! * `fleet`: liveness and reports. `leader`: the memory and regular work of one term. `server`: calls in and out.
 //!   `operator`: operators' calls. `status`: what operators see.
 //!
@@ -29,6 +30,7 @@ mod operator;
 mod orders;
 mod placement;
 mod prepare;
+mod read_back;
 mod replication;
 mod salvage;
 mod schema;

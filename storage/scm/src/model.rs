@@ -4,6 +4,7 @@
 //! The model knows what each datanode really holds and which blocks were acknowledged to users. So it can check what
 //! the design promises: every VALID replica holds every acknowledged block; the last VALID replica stays; no needed
 //! replica is dropped; only sealed replicas are copied; once faults stop, every container reaches its target.
+//! With blocks that are damaged or missing unnoticed, it checks that the last good copy of each block stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -13,8 +14,8 @@ use proptest::prelude::*;
 use wire::block::{DatanodeAddress, Replication, TokenKey};
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{
-    ContainerState, DatanodeAction, DatanodeCommand, Degraded, DiskReport, GrantLease, LogDeletions,
-    ReplicaCondition, ReplicaReport,
+    BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand, Degraded, DiskReport,
+    GrantLease, LiveBlockList, LogDeletions, ReplicaCondition, ReplicaReport, WantedBlockList,
 };
 
 use crate::command::{self, Command};
@@ -36,6 +37,8 @@ const SECOND_NS: u64 = 1_000_000_000;
 #[derive(Debug, Clone, Default)]
 struct Stored {
     blocks: BTreeSet<u64>,
+    /// Whether a block that is not in `blocks` is damaged, not missing. The next full read notices that.
+    has_rot: bool,
     is_sealed: bool,
     deletion_done: u64,
     is_damaged: bool,
@@ -84,6 +87,10 @@ struct World {
     late: Vec<(DatanodeId, DatanodeCommand)>,
     deletion_batch: u64,
     next_block: u64,
+    /// Whether VALID replicas have lost blocks unnoticed.
+    has_rot: bool,
+    /// Replicas that were listed again after their rows were removed. An earlier order to drop them may still arrive.
+    relisted: BTreeSet<(DatanodeId, Life)>,
 }
 
 fn node(number: u64) -> DatanodeId {
@@ -109,6 +116,8 @@ impl World {
             late: Vec::new(),
             deletion_batch: 0,
             next_block: 1,
+            has_rot: false,
+            relisted: BTreeSet::new(),
         };
         for number in 0..NODES {
             world.heartbeat(node(number), false);
@@ -164,6 +173,15 @@ impl World {
     fn check(&self, after: &str) {
         for (id, row) in self.rows() {
             let Some(acknowledged) = self.acknowledged.get(&id) else { continue };
+            if self.has_rot {
+                let stored = self.machines.values().flat_map(|machine| &machine.replicas);
+                let held = stored.filter(|(life, _)| life.0 == id).flat_map(|(_, stored)| &stored.blocks);
+                assert!(
+                    acknowledged.is_subset(&held.copied().collect()),
+                    "{row:?} lost a block after {after}"
+                );
+                continue;
+            }
             for replica in row.valid() {
                 let machine = &self.machines[&replica.datanode];
                 match machine.replicas.get(&(id, replica.generation)) {
@@ -305,6 +323,18 @@ impl World {
                 }
             }
             DatanodeAction::CheckBlocks(_) => unreachable!("nobody asks for it here"),
+            DatanodeAction::ReadBack { ticket, blocks } => {
+                let stored = machine.replicas.get_mut(&life);
+                let Some(stored) = stored.filter(|stored| stored.condition != ReplicaCondition::Lost) else {
+                    return;
+                };
+                stored.is_sealed = true;
+                stored.is_damaged |= stored.has_rot;
+                let unreadable =
+                    blocks.live_ids().filter(|local| !stored.blocks.contains(&local.0)).collect();
+                let answer = BlocksReadBack { datanode: id, container, generation, ticket, unreadable };
+                self.fleet.read_backs.take_answer(answer, self.now_ns);
+            }
             DatanodeAction::DeleteReplica => {
                 let doomed: Vec<Life> = machine
                     .replicas
@@ -315,7 +345,7 @@ impl World {
                 for life in doomed {
                     let stored = machine.replicas.remove(&life).unwrap();
                     let is_copy = matches!(stored.condition, ReplicaCondition::Copying { .. });
-                    if !is_copy {
+                    if !is_copy && !self.relisted.contains(&(id, life)) {
                         Self::check_not_needed(&self.store, id, life);
                     }
                 }
@@ -358,7 +388,10 @@ impl World {
         let Some(acknowledged) = self.acknowledged.get(&container).filter(|blocks| !blocks.is_empty()) else {
             return;
         };
-        assert!(self.holders(container) > 0, "nobody holds {acknowledged:?} of {container} any more");
+        assert!(
+            self.has_rot || self.holders(container) > 0,
+            "nobody holds {acknowledged:?} of {container} any more"
+        );
     }
 
     /// Counts the VALID replicas that are really whole.
@@ -383,7 +416,10 @@ impl World {
             .map(|(life, stored)| (*life, stored.source.unwrap()))
             .collect();
         for (life, (source, source_generation)) in copying {
-            let there = &self.machines[&source];
+            let there = self.machines.get_mut(&source).unwrap();
+            if let Some(original) = there.replicas.get_mut(&(life.0, source_generation)) {
+                original.is_damaged |= original.has_rot;
+            }
             let original = there.replicas.get(&(life.0, source_generation)).filter(|_| there.is_alive);
             let copied = original.filter(|original| original.is_whole() && original.is_sealed).cloned();
             let machine = self.machines.get_mut(&id).unwrap();
@@ -401,7 +437,54 @@ impl World {
         }
     }
 
+    /// Answers SCM's questions as OM, with at most two blocks in a list.
+    fn list_live_blocks(&mut self) {
+        for WantedBlockList { container, first, ticket } in self.fleet.read_backs.wanted_lists(self.now_ns) {
+            let live = self.acknowledged.get(&container).into_iter().flat_map(|live| live.range(first.0..));
+            let live: Vec<_> = live.take(2).map(|local| (LocalId(*local), 1)).collect();
+            let last = live.get(1).map_or(LocalId(u64::MAX), |(local, _)| *local);
+            let blocks = CheckBlocks { container, first, last, live };
+            self.fleet.read_backs.take_list(LiveBlockList { ticket, blocks }, self.now_ns);
+        }
+    }
+
+    /// Lets every living datanode report and end its copies, and the leader do its regular work.
+    fn round(&mut self) {
+        for number in 0..NODES {
+            self.heartbeat(node(number), false);
+            self.copy(node(number));
+        }
+        self.tick();
+        self.now_ns += 4 * SECOND_NS;
+    }
+
+    /// Makes a sealed container with the blocks 2, 3 and 4. Returns its datanodes.
+    fn sealed_container(&mut self) -> Vec<DatanodeId> {
+        for _ in 0..3 {
+            self.write(0);
+            self.commit(0);
+        }
+        self.close();
+        (0..3).for_each(|_| self.round());
+        self.row(ContainerId(1)).valid().map(|replica| replica.datanode).collect()
+    }
+
+    /// Damages or removes a block of that container, unnoticed.
+    fn rot(&mut self, id: DatanodeId, block: u64, is_damage: bool) -> &mut Stored {
+        self.has_rot = true;
+        let stored = self.machines.get_mut(&id).unwrap().replicas.values_mut().next().unwrap();
+        assert!(stored.blocks.remove(&block));
+        stored.has_rot |= is_damage;
+        stored
+    }
+
     fn tick(&mut self) {
+        for command in self.decide(|scene| scene.keep_unlisted().unwrap()) {
+            if let Command::KeepReplica(keep) = &command {
+                self.relisted.insert((keep.replica.0, (keep.container, keep.replica.1)));
+            }
+            self.apply(command);
+        }
         watch_copies(&mut self.fleet, &self.store.view(), self.now_ns).unwrap();
         let view = self.store.view();
         let mut busy: BTreeSet<ContainerId> = active_containers(&view).unwrap().into_iter().collect();
@@ -432,6 +515,9 @@ impl World {
         }
         self.seed += 1;
         let seed = self.seed;
+        let plan = self.decide(|scene| scene.plan_read_backs(&findings.to_read_back, seed).unwrap());
+        self.fleet.read_backs.update(plan, self.now_ns);
+        self.list_live_blocks();
         for command in self.decide(|scene| scene.begin_copies(&findings.shortages, seed).unwrap()) {
             self.apply(command);
         }
@@ -698,6 +784,48 @@ proptest! {
     fn replicas_are_safe_and_come_to_their_target(steps in steps()) {
         run(steps);
     }
+
+    /// For each block, a bit of `rot` says which replicas lose it. One always keeps it.
+    #[test]
+    fn the_last_good_copy_of_a_block_stays(rot in [0..7u8, 0..7u8, 0..7u8], damaged in 0..16u8, steps in steps()) {
+        let mut world = World::new();
+        for (at, id) in world.sealed_container().into_iter().enumerate() {
+            for (block, _) in (2..).zip(rot).filter(|(_, mask)| mask & (1 << at) != 0) {
+                world.rot(id, block, damaged < 8 && damaged & (1 << at) != 0);
+            }
+        }
+        for (kind, a, b) in steps {
+            match kind {
+                // In place of writes and lost disks, repair gets time to do harm.
+                8..=10 => (0..b % 8).for_each(|_| world.round()),
+                11..=13 | 22 => world.wish(node(u64::from(a) % NODES), b),
+                _ => world.step((kind, a, b)),
+            }
+            world.check("a step");
+        }
+    }
+}
+
+/// The other two replicas rot after their read-back, while the damaged one is already being replaced.
+#[test]
+fn a_failed_copy_leaves_the_replica_that_it_was_to_replace() {
+    let mut world = World::new();
+    let members = world.sealed_container();
+    for spare in (0..NODES).map(node).filter(|id| !members.contains(id)) {
+        world.set(spare, OperationalState::Decommissioned, None);
+    }
+    world.rot(members[0], 2, true).is_damaged = true;
+    let is_copying = (0..20).any(|_| {
+        world.round();
+        world.row(ContainerId(1)).replicas.iter().any(|replica| replica.state == ReplicaState::Copying)
+    });
+    assert!(is_copying);
+
+    world.rot(members[1], 3, true);
+    world.rot(members[2], 3, true);
+    (0..40).for_each(|_| world.round());
+    world.check("the copy");
+    assert!(world.row(ContainerId(1)).is_valid((members[0], Generation(1))), "clients can read block 3");
 }
 
 /// A copy was to replace an INVALID replica, but the order for it never arrived and the container was retired. The

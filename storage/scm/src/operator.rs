@@ -355,7 +355,7 @@ impl Scm {
         let mut short = Vec::new();
         self.look_at_each(leader, view, ContainerId(0), |_, container, row| {
             let wanted = replicas_wanted(row.replication).min(at_most);
-            if !is_going(row) && others < wanted && row.valid().any(|replica| replica.datanode == id) {
+            if !row.is_retired() && others < wanted && row.valid().any(|replica| replica.datanode == id) {
                 short.push(container);
             }
             ControlFlow::Continue(())
@@ -395,14 +395,14 @@ impl Scm {
         }
         Ok((!lost.is_empty()).then(|| {
             format!(
-                "{} have no other replica that can be read: their keys would be lost. To forget the datanode \
+                "{} have no other replica that can be read in full: keys would be lost. To forget the datanode \
                  anyway, force it",
                 named(&lost)
             )
         }))
     }
 
-    /// Returns the containers that have no readable replica on any other datanode.
+    /// Returns the containers with blocks that no other datanode can read.
     async fn only_on(
         &self,
         leader: &Leader,
@@ -419,7 +419,7 @@ impl Scm {
                         Standing::Healthy | Standing::Present
                     )
             });
-            if is_here && !has_other && !is_going(row) {
+            if (is_here && !has_other && !row.is_retired()) || scene.may_have_last_copy(container, row, id) {
                 lost.push(container);
             }
             ControlFlow::Continue(())
@@ -542,11 +542,6 @@ impl<R: Rows> Scene<'_, R> {
             |other: &DatanodeId| self.fleet.liveness(self.config, *other, self.now_ns) != Liveness::Dead;
         self.in_service_besides(id).filter(is_alive).count()
     }
-}
-
-/// Whether the container is no longer needed.
-fn is_going(row: &ContainerRow) -> bool {
-    matches!(row.state, ContainerState::Deleting | ContainerState::Deleted)
 }
 
 /// Formats containers as `3 containers (1, 2, 7)`.

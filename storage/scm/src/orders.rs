@@ -1,4 +1,4 @@
-//! Orders to datanodes: seal, delete blocks, copy, drop.
+//! Orders to datanodes: seal, delete blocks, copy, read back, drop.
 //!
 //! Every order follows from logged rows that no later command takes back. A CLOSING container never opens again, a
 //! deletion transaction stays, a DELETING replica never changes its state, a generation is never given twice. So orders
@@ -7,7 +7,9 @@
 //!
 //! Invariants:
 //! * A replica is dropped only if it is logged as DELETING, or if the rows prove that it does not belong to its
-//!   container: the container is known, the generation was given, and the replica is not listed.
+//!   container: the container is known, the generation was given, and the replica is not listed. If such a replica can be
+//!   read and its container is in use, it is listed as INVALID instead.
+//! * A drop removes everything up to its generation, so none is ordered that would remove a replica that is kept.
 //!
 //! Not here: deciding what becomes of replicas (`replication`).
 
@@ -19,6 +21,7 @@ use wire::ids::{ContainerId, DatanodeId, LocalId, SessionId};
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, LEASE_IDS};
 use wire::scm::{ContainerState, DatanodeAction, DatanodeCommand, GENERATION_UNKNOWN, ReplicaCondition};
 
+use crate::command::{Command, KeepReplica};
 use crate::fleet::{Fleet, Life, OrderKind};
 use crate::prepare::Scene;
 use crate::schema::{
@@ -65,6 +68,7 @@ impl<R: Rows> Scene<'_, R> {
         self.close_orders(datanode, voice, &mut orders)?;
         self.tended_orders(datanode, voice, &mut orders)?;
         self.stray_orders(datanode, voice, &mut orders)?;
+        self.read_back_orders(datanode, voice, &mut orders);
         let mut budget = HEARTBEAT_DELETIONS_MAX;
         for id in containers_with_deletions(self.rows)? {
             if budget == 0 {
@@ -191,6 +195,38 @@ impl<R: Rows> Scene<'_, R> {
         }))
     }
 
+    fn read_back_orders(&self, datanode: DatanodeId, voice: &Voice<'_>, orders: &mut Orders) {
+        for (page, ticket, generation) in self.fleet.read_backs.pages_for(datanode) {
+            let container = page.container;
+            if self.may_order(datanode, (container, generation), OrderKind::ReadBack(ticket), orders) {
+                let action = DatanodeAction::ReadBack { ticket, blocks: page.clone() };
+                orders.commands.push(DatanodeCommand { container, generation, term: voice.term, action });
+            }
+        }
+    }
+
+    /// Returns the commands that list readable replicas without a row, such as those of a forgotten node that is back.
+    pub(crate) fn keep_unlisted(&self) -> Result<Vec<Command>, StoreError> {
+        let mut commands = Vec::new();
+        for datanode in self.nodes.keys().copied() {
+            let Some(node) = self.fleet.node(datanode) else { continue };
+            for (id, generation) in node.suspects().take(HEARTBEAT_SUSPECTS_MAX) {
+                let Some(row) = container(self.rows, id)? else { continue };
+                if self.fleet.stored(datanode, id).is_some_and(|report| report.generation == generation)
+                    && !row.is_retired()
+                    && generation <= row.last_generation()
+                    && row.replicas.iter().all(|replica| replica.datanode != datanode)
+                {
+                    commands.push(Command::KeepReplica(KeepReplica {
+                        container: id,
+                        replica: (datanode, generation),
+                    }));
+                }
+            }
+        }
+        Ok(commands)
+    }
+
     /// Orders the deletion of replicas that do not belong to their container.
     fn stray_orders(
         &self,
@@ -213,15 +249,12 @@ impl<R: Rows> Scene<'_, R> {
             };
             let there = row.replicas.iter().find(|replica| replica.datanode == datanode);
             let is_ours = there.is_some_and(|replica| replica.generation == generation);
-            let is_replaced_later = there.is_some_and(|replica| {
-                replica.state == ReplicaState::Copying && replica.generation > generation
-            });
             if is_ours || generation > row.last_generation() {
                 orders.cleared.push(life);
                 continue;
             }
-            if is_replaced_later {
-                // Kept until its successor is verified. The successor's report makes it a suspect again.
+            if row.kept_on(datanode).is_some() {
+                // This is what a copy is to replace, or the report of a failed copy. It goes with the listed replica.
                 orders.cleared.push(life);
                 continue;
             }
@@ -231,8 +264,12 @@ impl<R: Rows> Scene<'_, R> {
                 continue;
             }
             let report = self.fleet.report(datanode, id, generation);
+            let is_readable =
+                self.fleet.stored(datanode, id).is_some_and(|stored| stored.generation <= generation);
             match report.map(|report| report.condition) {
                 None | Some(ReplicaCondition::Dropped) => orders.stale.push(life),
+                // It stays a suspect, so that `keep_unlisted` finds it.
+                Some(_) if !row.is_retired() && is_readable => {}
                 Some(_) => {
                     if self.may_order(datanode, life, OrderKind::Drop, orders) {
                         orders.commands.push(DatanodeCommand {
@@ -326,6 +363,7 @@ pub(crate) fn note_orders(fleet: &mut Fleet, datanode: DatanodeId, orders: &Orde
             DatanodeAction::Close => OrderKind::Close,
             DatanodeAction::DeleteReplica => OrderKind::Drop,
             DatanodeAction::CopyReplica { .. } => OrderKind::Copy,
+            DatanodeAction::ReadBack { ticket, .. } => OrderKind::ReadBack(*ticket),
             // These are never among the orders (see `checks`).
             DatanodeAction::CheckBlocks(_) => continue,
             DatanodeAction::DeleteBlocks { transaction, .. } => {

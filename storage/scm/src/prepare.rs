@@ -334,7 +334,9 @@ impl<R: Rows> Scene<'_, R> {
                     || is_diskless
                     || is_leaving
                     || report.is_some_and(|report| {
-                        report.is_sealed || report.is_unhealthy || report.written_bytes >= full_at
+                        // Only a sealed container is repaired.
+                        let is_damaged = report.is_unhealthy || !report.unreadable.is_empty();
+                        report.is_sealed || is_damaged || report.written_bytes >= full_at
                     })
             })
     }

@@ -3,8 +3,8 @@
 //! ```text
 //!  rows + this term's reports --standing of each replica--> tally
 //!     --> below target: copy a sealed replica (BeginCopy)
-//!     --> copy verified or given up (EndCopy, DeleteReplicas)
-//!     --> at target: drop what is not needed (DeleteReplicas)
+//!     --> copy verified or given up (EndCopy; KeepReplica or DeleteReplicas)
+//!     --> at target: read back, then drop what is not needed (DeleteReplicas)
 //! ```
 //!
 //! Decisions depend only on rows, the fleet's reports, settings, a seed and the time. `apply` checks them again.
@@ -12,12 +12,15 @@
 //! Invariants:
 //! * A replica is dropped only while the target number of *others* was reported healthy in this leader's term, by nodes
 //!   that still send heartbeats.
+//! * A sealed replica that can be read is invalidated, overwritten or dropped only if those that stay have read back
+//!   every live block that it can read ([`Scene::may_give_up`]). A copy that is given up deletes only itself.
 //! * Only sealed replicas reported healthy in this term are copied.
 //! * A dead node's sealed replicas stay VALID until others replace them, because nodes come back.
 //! * A node silent since this term began counts as present until it is dead, so a new leader does not start copying.
 //!
 //! Not here: orders to datanodes (`orders`), what commands do (`state`).
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::{Rows, StoreError};
@@ -40,7 +43,7 @@ pub(crate) enum Standing {
     Healthy,
     /// Not known to be healthy, but nothing bad is known either.
     Present,
-    /// Damage was reported.
+    /// Damage was reported, or it lacks a live block that another one has.
     Damaged,
     /// Reported as lost, or missing from its node's reports, or on a forgotten node.
     Gone,
@@ -91,16 +94,41 @@ impl<R: Rows> Scene<'_, R> {
             ContainerState::Open | ContainerState::Closing => commands.extend(self.leave_out_dead(id, row)),
             ContainerState::Closed => {
                 commands.extend(self.end_copies(id, row));
-                match self.leave_out_broken(id, row) {
-                    // The next pass decides what follows from it.
-                    Some(command) => commands.push(command),
-                    None => commands.extend(self.drop_excess(id, row)),
+                // One step at a time. The next pass decides what follows from it.
+                if commands.is_empty() {
+                    let step = self.reinstate(id, row).or_else(|| self.leave_out_broken(id, row));
+                    commands.extend(step.or_else(|| self.drop_excess(id, row)));
                 }
             }
             ContainerState::Deleting | ContainerState::Deleted => {}
         }
         commands.extend(self.forget_dropped(id, row));
         commands
+    }
+
+    /// Whether a container needs a read-back: a replica is about to go, or one may lack blocks that another has.
+    fn wants_read_back(&self, id: ContainerId, row: &ContainerRow) -> bool {
+        if row.state != ContainerState::Closed {
+            return false;
+        }
+        let mut lists =
+            row.valid().filter_map(|replica| self.stored(id, replica)).map(|report| &report.unreadable);
+        let first = lists.next();
+        lists.any(|list| Some(list) != first)
+            || row.valid().any(|replica| self.is_incomplete(id, row, replica.datanode))
+            || self.awaits_proof(id, row)
+    }
+
+    /// Whether a replica of a sealed container is to be dropped, invalidated or overwritten if a read-back allows it.
+    pub(crate) fn awaits_proof(&self, id: ContainerId, row: &ContainerRow) -> bool {
+        let is_replaceable = |replica: &ReplicaRow| {
+            replica.state == ReplicaState::Invalid
+                && self.stored(id, replica).is_some()
+                && self.fleet.liveness(self.config, replica.datanode, self.now_ns) != Liveness::Dead
+        };
+        row.replicas.iter().any(is_replaceable)
+            || !self.surplus(id, row).is_empty()
+            || !self.damaged_in_the_way(id, row).is_empty()
     }
 
     /// Returns what a container lacks, if it lacks replicas and can be copied.
@@ -190,7 +218,7 @@ impl<R: Rows> Scene<'_, R> {
             // has rebuilt its index since. The next deletion tells it the number.
             ReplicaCondition::Whole | ReplicaCondition::CopyVerified => {
                 let speaks = matches!(liveness, Liveness::Live | Liveness::Silent);
-                if report.is_unhealthy {
+                if report.is_unhealthy || self.is_incomplete(id, row, node) {
                     Standing::Damaged
                 } else if speaks && (report.is_sealed || !is_closed) {
                     Standing::Healthy
@@ -240,8 +268,12 @@ impl<R: Rows> Scene<'_, R> {
         target.saturating_sub(tally.maintained).max(self.config.maintenance_replicas.min(target))
     }
 
-    /// Whether too few healthy replicas of a container are elsewhere for `datanode` to go.
+    /// Whether too few healthy replicas of a container are elsewhere for `datanode` to go. A node that is being
+    /// decommissioned is needed until its replica is dropped, because only that takes a read-back.
     pub(crate) fn needs(&self, id: ContainerId, row: &ContainerRow, datanode: DatanodeId) -> bool {
+        if self.is_leaving(datanode) {
+            return row.kept_on(datanode).is_some();
+        }
         let Some(here) = row.valid().find(|replica| replica.datanode == datanode) else { return false };
         match row.state {
             ContainerState::Open | ContainerState::Closing => return true,
@@ -298,6 +330,14 @@ impl<R: Rows> Scene<'_, R> {
         self.nodes.get(&id).map_or(OperationalState::InService, |node| node.operational)
     }
 
+    fn is_leaving(&self, id: DatanodeId) -> bool {
+        matches!(self.operational(id), OperationalState::Decommissioning | OperationalState::Decommissioned)
+    }
+
+    fn is_maintained(&self, id: DatanodeId) -> bool {
+        matches!(self.operational(id), OperationalState::Maintenance | OperationalState::EnteringMaintenance)
+    }
+
     fn rack(&self, id: DatanodeId) -> Option<&str> {
         self.nodes.get(&id).map(|node| node.rack.as_str()).filter(|rack| !rack.is_empty())
     }
@@ -344,26 +384,50 @@ impl<R: Rows> Scene<'_, R> {
         (!out.is_empty() && is_one_left).then(|| self.invalidate(id, out))
     }
 
-    /// Invalidates replicas of a sealed container that cannot be read, so that their nodes can take new ones. Damaged
-    /// replicas may be readable in part. They are invalidated only if no other node can take a new replica.
+    /// Invalidates lost and damaged replicas of a sealed container, so that their nodes can take new ones.
     fn leave_out_broken(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
-        let tally = self.tally(id, row);
-        let target = replicas_wanted(row.replication);
-        if tally.healthy_anywhere == 0 {
+        let healthy = self.with_standing(id, row, Standing::Healthy);
+        if healthy.is_empty() {
             return None;
         }
-        let has_place = !self.targets(row, 0).is_empty();
-        let enough_for_damaged = tally.healthy_anywhere >= target.saturating_sub(1).max(1);
-        let out: Vec<_> = row
-            .valid()
-            .filter(|replica| match self.standing(id, row, replica) {
-                Standing::Gone => true,
-                Standing::Damaged => enough_for_damaged && !has_place,
-                _ => false,
-            })
-            .map(ReplicaRow::life)
-            .collect();
-        (!out.is_empty()).then(|| self.invalidate(id, out))
+
+        let mut out = self.damaged_in_the_way(id, row);
+        out.retain(|replica| self.may_give_up(id, row, replica.datanode, &healthy));
+        out.extend(self.with_standing(id, row, Standing::Gone));
+        (!out.is_empty()).then(|| self.invalidate(id, out.into_iter().map(ReplicaRow::life).collect()))
+    }
+
+    /// Returns the damaged replicas if no other node can take a new one. Otherwise they stay VALID until they are
+    /// replaced, because they can be read in part.
+    fn damaged_in_the_way<'b>(&self, id: ContainerId, row: &'b ContainerRow) -> Vec<&'b ReplicaRow> {
+        let damaged = self.with_standing(id, row, Standing::Damaged);
+        if damaged.is_empty() {
+            return damaged;
+        }
+        let tally = self.tally(id, row);
+        let has_enough = tally.healthy_anywhere >= replicas_wanted(row.replication).saturating_sub(1).max(1);
+        if has_enough && tally.copying == 0 && self.targets(row, 0).is_empty() { damaged } else { Vec::new() }
+    }
+
+    fn with_standing<'b>(
+        &self,
+        id: ContainerId,
+        row: &'b ContainerRow,
+        standing: Standing,
+    ) -> Vec<&'b ReplicaRow> {
+        row.valid().filter(|replica| self.standing(id, row, replica) == standing).collect()
+    }
+
+    /// Makes an INVALID replica VALID if it has the last copy of a block, because clients read only VALID ones.
+    fn reinstate(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
+        let mut invalid = row.replicas.iter().filter(|replica| replica.state == ReplicaState::Invalid);
+        let last = invalid.find(|replica| self.has_last_copy(id, row, replica.datanode))?;
+        let stored = self.stored(id, last)?.generation;
+        Some(Command::ReinstateReplica(command::ReinstateReplica {
+            container: id,
+            replica: last.life(),
+            stored,
+        }))
     }
 
     fn invalidate(&self, container: ContainerId, replicas: Vec<(DatanodeId, Generation)>) -> Command {
@@ -371,7 +435,7 @@ impl<R: Rows> Scene<'_, R> {
         Command::InvalidateReplicas(command::InvalidateReplicas { container, replicas, now_ms })
     }
 
-    /// Makes verified copies VALID. Gives up copies that failed, stalled or lost their source.
+    /// Makes verified copies VALID. Gives up copies that failed, stalled, lost their source or are not needed.
     fn end_copies(&self, id: ContainerId, row: &ContainerRow) -> Vec<Command> {
         let mut commands = Vec::new();
         let mut given_up = Vec::new();
@@ -404,8 +468,22 @@ impl<R: Rows> Scene<'_, R> {
                     generation,
                     deletion_done: reported.max(row.purged_deletion),
                 }));
-            } else if has_failed || is_dead || !has_source || stalled_ms >= self.config.copy_silence_ms {
-                given_up.push((node, generation));
+            } else if has_failed
+                || is_dead
+                || !has_source
+                || stalled_ms >= self.config.copy_silence_ms
+                || !self.is_copy_needed(id, row, node)
+            {
+                // A drop would also remove the replica that the copy was to replace, or the copy that has replaced it.
+                let has_nothing_else = self.fleet.node(node).is_some()
+                    && self.fleet.stored(node, id).is_none()
+                    && !self.fleet.has_up_to(node, id, Generation(generation.0.saturating_sub(1)));
+                if has_nothing_else {
+                    given_up.push((node, generation));
+                } else {
+                    let keep = command::KeepReplica { container: id, replica: replica.life() };
+                    commands.push(Command::KeepReplica(keep));
+                }
             }
         }
         if !given_up.is_empty() {
@@ -414,45 +492,50 @@ impl<R: Rows> Scene<'_, R> {
         commands
     }
 
-    /// Drops replicas that are not needed, once the target number of others is healthy.
-    fn drop_excess(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
-        let target = replicas_wanted(row.replication);
+    /// Whether the target number is not met without the copy to `node`, or the copy goes into a second rack.
+    fn is_copy_needed(&self, id: ContainerId, row: &ContainerRow, node: DatanodeId) -> bool {
         let healthy = self.healthy_in_service(id, row);
-        if healthy.len() < target {
+        let sole_rack = self.sole_rack(healthy.iter().copied());
+        healthy.len() < replicas_wanted(row.replication)
+            || sole_rack.zip(self.rack(node)).is_some_and(|(sole, rack)| rack != sole)
+            || row.valid().any(|replica| self.is_maintained(replica.datanode))
+    }
+
+    /// Drops the surplus replicas whose live blocks the others have read back.
+    fn drop_excess(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
+        let mut dropped = self.surplus(id, row);
+        if dropped.is_empty() {
             return None;
         }
-        let sole_rack = self.sole_rack(healthy.iter().copied());
-        let is_waited_for = |node| {
-            let operational = self.operational(node);
-            matches!(operational, OperationalState::Maintenance | OperationalState::EnteringMaintenance)
-        };
-        // None of these is in `healthy`.
-        let mut dropped: Vec<_> = row
-            .replicas
-            .iter()
-            .filter(|replica| match replica.state {
-                ReplicaState::Invalid => true,
-                ReplicaState::Valid => match self.standing(id, row, replica) {
-                    Standing::Dead { .. } => !is_waited_for(replica.datanode),
-                    Standing::Damaged => true,
-                    _ => false,
-                },
-                ReplicaState::Copying | ReplicaState::Deleting => false,
-            })
-            .map(ReplicaRow::life)
-            .collect();
-        // Copies under way are not needed once the target is met without them, except a copy into a second rack.
-        let copying = row.replicas.iter().filter(|replica| {
-            let spreads = sole_rack.is_some()
-                && self.rack(replica.datanode).is_some_and(|rack| Some(rack) != sole_rack);
-            replica.state == ReplicaState::Copying && !spreads
-        });
-        let is_maintained = row.valid().any(|replica| is_waited_for(replica.datanode));
-        if !is_maintained {
-            dropped.extend(copying.map(ReplicaRow::life));
-        }
-        dropped.extend(self.excess(healthy, target));
+
+        let mut staying = self.healthy_in_service(id, row);
+        staying.retain(|replica| !dropped.contains(&replica.life()));
+        dropped.retain(|(node, _)| self.may_give_up(id, row, *node, &staying));
         (!dropped.is_empty()).then(|| delete(id, dropped))
+    }
+
+    /// Returns the replicas that are not needed, because the target number of others is healthy.
+    fn surplus(&self, id: ContainerId, row: &ContainerRow) -> Vec<(DatanodeId, Generation)> {
+        let target = replicas_wanted(row.replication);
+        if row.replicas.len() <= target {
+            return Vec::new();
+        }
+        let healthy = self.healthy_in_service(id, row);
+        if healthy.len() < target {
+            return Vec::new();
+        }
+
+        // None of these is in `healthy`.
+        let not_counted = row.replicas.iter().filter(|replica| match replica.state {
+            ReplicaState::Invalid => true,
+            ReplicaState::Valid => match self.standing(id, row, replica) {
+                Standing::Dead { .. } => !self.is_maintained(replica.datanode),
+                Standing::Damaged => true,
+                _ => self.is_leaving(replica.datanode),
+            },
+            ReplicaState::Copying | ReplicaState::Deleting => false,
+        });
+        not_counted.map(ReplicaRow::life).chain(self.excess(healthy, target)).collect()
     }
 
     /// Chooses which surplus replicas to drop: first those that share a rack, then those on the fullest nodes.
@@ -478,7 +561,7 @@ impl<R: Rows> Scene<'_, R> {
     }
 
     /// Forgets DELETING replicas that their nodes no longer report, and those on forgotten nodes, which never will. If
-    /// such a node returns, its replica is unknown and gets deleted. A copy that never began stays listed while the
+    /// such a node returns, its replica is listed again as INVALID. A copy that never began stays listed while the
     /// node has the replica that the copy was to replace, because nothing else has that one deleted.
     fn forget_dropped(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
         let is_gone = |replica: &&ReplicaRow| {
@@ -507,14 +590,22 @@ impl<R: Rows> Scene<'_, R> {
                 && report.is_some_and(|report| report.is_sealed || planted)
         };
         let load = |node: DatanodeId| busy.get(&node).copied().unwrap_or(0);
-        let source =
-            row.valid().filter(is_source).min_by_key(|replica| (load(replica.datanode), replica.datanode));
+        // A copy does not wait for a read-back, so it takes the replica that looks most complete.
+        let source = row.valid().filter(is_source).min_by_key(|replica| {
+            let lacks =
+                self.stored(id, replica).map(|report| (report.unreadable.len(), Reverse(report.block_count)));
+            (lacks, load(replica.datanode), replica.datanode)
+        });
         let Some(source) = source else { return Ok(None) };
         let report = self.fleet.report(source.datanode, id, source.generation);
         let bytes = report.map_or(0, |report| report.written_bytes);
         let racks: BTreeSet<String> =
             row.valid().filter_map(|replica| self.rack(replica.datanode)).map(str::to_owned).collect();
         let mut targets = self.targets(row, bytes);
+        // The copy overwrites what its target has of the container.
+        targets.retain(|target| {
+            self.fleet.stored(target.id, id).is_none() || self.may_give_up(id, row, target.id, &[source])
+        });
         // Prefer a new rack, then an idle node.
         let is_new_rack = |target: &Candidate| !target.rack.is_empty() && !racks.contains(&target.rack);
         if targets.iter().any(is_new_rack) {
@@ -582,6 +673,7 @@ pub(crate) struct Findings {
     /// By node: number of containers with a replica there, and how many of them need it.
     pub(crate) by_node: BTreeMap<DatanodeId, (u64, u64)>,
     pub(crate) shortages: BTreeSet<Shortage>,
+    pub(crate) to_read_back: BTreeSet<ContainerId>,
 }
 
 impl Findings {
@@ -607,6 +699,9 @@ impl Findings {
             counts.1 += u64::from(scene.needs(id, row, replica.datanode));
         }
         self.shortages.extend(scene.shortage(id, row));
+        if scene.wants_read_back(id, row) {
+            self.to_read_back.insert(id);
+        }
     }
 }
 
@@ -619,6 +714,8 @@ pub(crate) fn next_operational(
     let is_over = row.maintenance_until_ms.is_some_and(|until_ms| now_ms >= until_ms);
     match row.operational {
         OperationalState::Decommissioning if needing == 0 => Some((OperationalState::Decommissioned, None)),
+        // A replica has turned up there, or an earlier version let the node go without a read-back.
+        OperationalState::Decommissioned if needing > 0 => Some((OperationalState::Decommissioning, None)),
         OperationalState::Maintenance | OperationalState::EnteringMaintenance if is_over => {
             Some((OperationalState::InService, None))
         }

@@ -231,7 +231,8 @@ impl Scm {
         // In a fresh cluster, OM may call before the worker has made the first key.
         self.checking_keys(leader).await?;
         let token_keys = self.signing_keys(&self.view()?)?;
-        Ok(LeasesSynced { end, unknown_to_om, token_keys, is_space_short })
+        let wanted_lists = leader.fleet.lock().read_backs.wanted_lists(self.clock.steady_ns());
+        Ok(LeasesSynced { end, unknown_to_om, token_keys, is_space_short, wanted_lists })
     }
 
     async fn log_deletions(&self, request: LogDeletions) -> Result<(), Failure> {
@@ -487,6 +488,14 @@ impl ScmService for Scm {
             Q::CheckBlocks(request) => self.check_blocks(leader, request).await.map(A::CheckBlocks),
             Q::ListUnreadableBlocks(request) => {
                 self.list_unreadable(leader, request).await.map(A::ListUnreadableBlocks)
+            }
+            Q::LiveBlockList(list) => {
+                leader.fleet.lock().read_backs.take_list(list, self.clock.steady_ns());
+                Ok(A::LiveBlockList(()))
+            }
+            Q::BlocksReadBack(answer) => {
+                leader.fleet.lock().read_backs.take_answer(answer, self.clock.steady_ns());
+                Ok(A::BlocksReadBack(()))
             }
             Q::MembershipChange(change) => {
                 self.group.change_membership(change).await?;

@@ -73,6 +73,8 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::InvalidateReplicas(command) => replica::invalidate(batch, &command),
         Command::BeginCopy(command) => replica::begin_copy(batch, &command),
         Command::EndCopy(command) => replica::end_copy(batch, &command),
+        Command::KeepReplica(command) => replica::keep(batch, &command),
+        Command::ReinstateReplica(command) => replica::reinstate(batch, &command),
         Command::DeleteReplicas(command) => replica::delete(batch, &command),
         Command::ForgetReplicas(command) => replica::forget(batch, &command),
         Command::SetDatanode(command) => datanode::set(batch, &command),

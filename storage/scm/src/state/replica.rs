@@ -5,11 +5,14 @@
 //!  ------------> COPYING -----------> VALID -----------------> INVALID
 //!                   |                   |                         |
 //!                   +-------------------+------delete()-----------+----> DELETING --forget()--> no row
+//!
+//!   COPYING, no row --keep()--> INVALID --reinstate()--> VALID
 //! ```
 //!
 //! Invariants:
 //! * Every VALID replica holds every acknowledged block of its container. So only replicas of CLOSED containers are
-//!   copied, and a copy becomes VALID only while its source is VALID.
+//!   copied, and a copy becomes VALID only while its source is VALID. The exceptions are damage, and a replica that
+//!   was reinstated because of damage to all others. A read-back finds what these lack.
 //! * No command removes a container's last VALID replica, unless OM has declared the container empty.
 //! * A datanode has at most one replica of a container.
 //! * A generation is given only once.
@@ -23,7 +26,9 @@ use wire::scm::ContainerState;
 
 use super::container::save_container;
 use super::{Reply, advance_clock};
-use crate::command::{BeginCopy, DeleteReplicas, EndCopy, ForgetReplicas, InvalidateReplicas};
+use crate::command::{
+    BeginCopy, DeleteReplicas, EndCopy, ForgetReplicas, InvalidateReplicas, KeepReplica, ReinstateReplica,
+};
 use crate::schema::{ContainerRow, ReplicaRow, ReplicaState, container};
 
 /// VALID -> INVALID, except for the last one. An open container is closed, or writers would go on without them.
@@ -96,6 +101,40 @@ pub(super) fn end_copy(batch: &mut WriteBatch<'_>, command: &EndCopy) -> Result<
     Ok(Reply::Done)
 }
 
+/// COPYING or no row -> INVALID. The row then stands for whatever the datanode has of the container.
+pub(super) fn keep(batch: &mut WriteBatch<'_>, command: &KeepReplica) -> Result<Reply, StoreError> {
+    let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
+    let (datanode, generation) = command.replica;
+    if row.is_retired() || generation > row.last_generation() {
+        return Ok(Reply::Done);
+    }
+
+    let kept = ReplicaRow { datanode, generation, index: 0, state: ReplicaState::Invalid, source: None };
+    match row.replicas.iter_mut().find(|replica| replica.datanode == datanode) {
+        None => row.replicas.push(kept),
+        Some(copy) if copy.state == ReplicaState::Copying && copy.generation == generation => *copy = kept,
+        Some(_) => return Ok(Reply::Done),
+    }
+    save_container(batch, command.container, &row)?;
+    Ok(Reply::Done)
+}
+
+/// INVALID -> VALID, in a CLOSED container.
+pub(super) fn reinstate(batch: &mut WriteBatch<'_>, command: &ReinstateReplica) -> Result<Reply, StoreError> {
+    let found = container(batch, command.container)?;
+    let Some(mut row) = found.filter(|row| row.state == ContainerState::Closed) else {
+        return Ok(Reply::Done);
+    };
+    row.last_generation = row.last_generation().max(command.stored);
+
+    let found = row.replicas.iter_mut().find(|replica| replica.life() == command.replica);
+    if let Some(replica) = found.filter(|replica| replica.state == ReplicaState::Invalid) {
+        (replica.state, replica.generation) = (ReplicaState::Valid, command.stored);
+        save_container(batch, command.container, &row)?;
+    }
+    Ok(Reply::Done)
+}
+
 /// Any state -> DELETING, except for the last VALID replica.
 pub(super) fn delete(batch: &mut WriteBatch<'_>, command: &DeleteReplicas) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
@@ -139,6 +178,18 @@ impl ReplicaRow {
 }
 
 impl ContainerRow {
+    /// Whether OM has declared the container empty, so that none of its replicas is needed.
+    pub(crate) fn is_retired(&self) -> bool {
+        matches!(self.state, ContainerState::Deleting | ContainerState::Deleted)
+    }
+
+    /// Returns the replica on a datanode, unless it is being deleted.
+    pub(crate) fn kept_on(&self, datanode: DatanodeId) -> Option<&ReplicaRow> {
+        self.replicas
+            .iter()
+            .find(|replica| replica.datanode == datanode && replica.state != ReplicaState::Deleting)
+    }
+
     /// Whether this replica holds every acknowledged block.
     pub(crate) fn is_valid(&self, life: (DatanodeId, Generation)) -> bool {
         self.valid().any(|replica| replica.life() == life)

@@ -437,7 +437,7 @@ async fn blocks_are_unreadable_if_no_replica_within_reach_has_them() {
     let scm = cluster.scm.clone();
     let container = cluster.grant(Replication::Three, 1, &[]).await.unwrap().container;
     let unreadable = async || {
-        let list = ListUnreadableBlocks { after: None, max: 10 };
+        let list = ListUnreadableBlocks { after: None, max: 10, scope: Default::default() };
         let found = call_scm(&*scm, list).await.unwrap();
         found.into_iter().map(|block| (block.container.0, block.local.0)).collect::<Vec<_>>()
     };
@@ -471,4 +471,30 @@ async fn blocks_are_unreadable_if_no_replica_within_reach_has_them() {
     call_scm(&*scm, nothing).await.unwrap();
     assert_eq!(unreadable().await, [(container.0, 7)]);
     scm.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_node_with_the_last_copy_of_a_block_keeps_it_even_if_it_is_forgotten() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::open(dir.path(), 4).await;
+    let (container, members) = fleet.closed(1).await;
+    let dead = members[0];
+    fleet.silent = vec![dead];
+    for other in &members[1..] {
+        fleet.held.get_mut(&(*other, container.0)).unwrap().unreadable = vec![LocalId(1)];
+    }
+    fleet.until(container, |details| valid_on(details).len() == 4).await;
+    for _ in 0..50 {
+        fleet.beat().await;
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    }
+    assert!(valid_on(&fleet.details(container).await).contains(&dead));
+
+    let refused = fleet.wish(dead, DatanodeWish::Forget, false).await.unwrap_err();
+    assert!(refused.message.contains("keys would be lost"), "{refused}");
+    fleet.wish(dead, DatanodeWish::Forget, true).await.unwrap();
+    fleet.silent.clear();
+    fleet.until(container, |details| valid_on(details).contains(&dead)).await;
+    assert_eq!(fleet.held[&(dead, container.0)].generation, Generation(1));
+    fleet.cluster.scm.shutdown().await;
 }

@@ -9,13 +9,14 @@ use scm::{Scm, ScmConfig};
 use uuid::Uuid;
 use wire::block::{BlockOperation, DatanodeAddress, Replication};
 use wire::clock::Clock;
-use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId};
+use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId};
 use wire::operator::{
     CloseContainer, ContainerDetails, DatanodeWish, GetContainers, ListDatanodes, SetDatanode,
 };
 use wire::scm::{
-    ContainerState, DatanodeAction, DegradeContainer, Degraded, DiskReport, GrantLease, Heartbeat,
-    HeartbeatReply, Lease, RegisterDatanode, Registered, ReplicaCondition, ReplicaReport, SyncLeases,
+    BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DegradeContainer, Degraded, DiskReport,
+    GrantLease, Heartbeat, HeartbeatReply, Lease, LiveBlockList, RegisterDatanode, Registered,
+    ReplicaCondition, ReplicaReport, SyncLeases, WantedBlockList,
 };
 use wire::status::Failure;
 
@@ -197,8 +198,20 @@ impl Fleet {
         Self { cluster, held: Held::new(), silent: Vec::new(), count }
     }
 
+    /// Answers as OM that block 1 is live in each container that SCM asks for.
+    async fn list_live_blocks(&self) {
+        let scm = &*self.cluster.scm;
+        let synced = call_scm(scm, SyncLeases { held: Vec::new(), ended: Vec::new() }).await.unwrap();
+        for WantedBlockList { container, first, ticket } in synced.wanted_lists {
+            let blocks =
+                CheckBlocks { container, first, last: LocalId(u64::MAX), live: vec![(LocalId(1), 1)] };
+            call_scm(scm, LiveBlockList { ticket, blocks }).await.unwrap();
+        }
+    }
+
     /// Lets all datanodes that are not silent report everything they hold, and carry out their orders.
     pub(crate) async fn beat(&mut self) {
+        self.list_live_blocks().await;
         for number in 1..=self.count {
             if self.silent.contains(&number) {
                 continue;
@@ -234,10 +247,23 @@ impl Fleet {
                         assert_ne!(source.id, DatanodeId(Uuid::from_u128(number)));
                         report.generation = command.generation;
                         (report.is_sealed, report.condition) = (true, ReplicaCondition::CopyVerified);
+                        let original = self.held.get(&(source.id.0.as_u128(), key.1));
+                        report.unreadable =
+                            original.map(|original| original.unreadable.clone()).unwrap_or_default();
                     }
                     DatanodeAction::DeleteBlocks { transaction, purged, .. } => {
                         assert_eq!(report.deletion_done.max(purged) + 1, transaction);
                         report.deletion_done = transaction;
+                    }
+                    DatanodeAction::ReadBack { ticket, .. } => {
+                        let answer = BlocksReadBack {
+                            datanode: DatanodeId(Uuid::from_u128(number)),
+                            container: command.container,
+                            generation: command.generation,
+                            ticket,
+                            unreadable: report.unreadable.clone(),
+                        };
+                        call_scm(&*self.cluster.scm, answer).await.unwrap();
                     }
                     // The test's datanodes have no blocks at all.
                     DatanodeAction::CheckBlocks(check) => report.unreadable = check.live_ids().collect(),

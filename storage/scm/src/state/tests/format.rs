@@ -15,7 +15,7 @@ use super::{
     forget_datanode, forget_replicas, give_back, grant, invalidate, life, make_up_for_loss, pass, raise,
     register, retire, seal, set_datanode,
 };
-use crate::command::Command;
+use crate::command::{Command, KeepReplica, ReinstateReplica};
 use crate::schema::{
     ContainerRow, DatanodeRow, DeletionBatchRow, DeletionRow, DiskRow, LeaseRow, OperationalState,
     PipelineRow, ReplicaRow, ReplicaState, TokenKeyRow, encode,
@@ -63,8 +63,16 @@ fn check_v2<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(name:
 
 #[test]
 fn commands_of_the_third_version_decode() {
-    let commands =
-        [("set_datanode", decommission(3, 4)), ("make_up_for_loss", make_up_for_loss(&[(4, &[3])], 9, 5))];
+    let (container, replica) = (ContainerId(4), life(3, 2));
+    let commands = [
+        ("set_datanode", decommission(3, 4)),
+        ("make_up_for_loss", make_up_for_loss(&[(4, &[3])], 9, 5)),
+        ("keep_replica", Command::KeepReplica(KeepReplica { container, replica })),
+        (
+            "reinstate_replica",
+            Command::ReinstateReplica(ReinstateReplica { container, replica, stored: Generation(1) }),
+        ),
+    ];
     for (name, command) in commands {
         let bytes = encode(&command);
         if std::env::var_os("PRINT_SAMPLES").is_some() {

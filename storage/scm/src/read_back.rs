@@ -1,0 +1,473 @@
+//! Read-backs: the proof that a replica can be given up without losing a block.
+//!
+//! ```text
+//!   Listing --OM sends a page of live blocks--> Reading --every replica has read them--> next page, or
+//!   Confirming --OM says which of the unreadable blocks are still live--> Done
+//! ```
+//!
+//! A report shows only the damage that somebody has met, and only OM knows which blocks a replica should have. So all
+//! reachable replicas of a sealed container read OM's live blocks from their disks. The result is a list of *gaps*:
+//! blocks that some replicas could not read, grouped by the replicas that could.
+//!
+//! Only the leader's memory holds this. A new leader reads again before it gives anything up.
+//!
+//! Invariants:
+//! * A replica that has not answered for every page proves nothing, and may hold any block.
+//! * A result counts only while the replicas and their nodes are as they were when the read-back began. So it is never
+//!   older than the reason to give a replica up.
+//! * An answer counts only for the ticket that it was asked with.
+//!
+//! Not here: which replicas should go (`replication`), the daily check that blocks exist (`checks`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use consensus::{Rows, StoreError};
+use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
+use wire::scm::{
+    BlocksReadBack, CheckBlocks, LiveBlockList, ReplicaReport, UNREADABLE_BLOCKS_MAX, WantedBlockList,
+};
+
+use crate::fleet::Liveness;
+use crate::placement::SplitMix;
+use crate::prepare::Scene;
+use crate::replication::Standing;
+use crate::schema::{ContainerRow, OperationalState, ReplicaRow, ReplicaState, container};
+
+const SECOND_NS: u64 = 1_000_000_000;
+/// Maximum number of read-backs under way in the cluster, and of lists that OM is asked for at once.
+const UNDER_WAY_MAX: usize = 8;
+/// Nanoseconds after which a read-back goes on without a replica that has not read its page. Its disk may hang.
+const PAGE_TIMEOUT_NS: u64 = 15 * 60 * SECOND_NS;
+/// Maximum age in nanoseconds of a result by which a replica is given up.
+const PROOF_AGE_MAX_NS: u64 = 3600 * SECOND_NS;
+/// Nanoseconds after which a container is read again although no replica is about to go. This is long, because each
+/// read of a bad sector brings its disk closer to being taken out of service.
+const RESULT_AGE_MAX_NS: u64 = 24 * 3600 * SECOND_NS;
+/// Nanoseconds after which OM is asked again whether the blocks of a gap are live. Their keys may have been deleted.
+const CONFIRM_INTERVAL_NS: u64 = 10 * SECOND_NS;
+
+/// The read-backs of one leader: those under way, and results that are still needed.
+#[derive(Debug, Default)]
+pub(crate) struct ReadBacks(BTreeMap<ContainerId, ReadBack>);
+
+/// Read-backs to end (None) or to begin.
+pub(crate) type ReadBackPlan = Vec<(ContainerId, Option<ReadBack>)>;
+
+/// The read-back of one container.
+#[derive(Debug)]
+pub(crate) struct ReadBack {
+    /// The replicas as they were at the beginning.
+    replicas: BTreeMap<DatanodeId, ReplicaFacts>,
+    /// The replicas that have read every page so far.
+    readers: BTreeMap<DatanodeId, Generation>,
+    /// Names the present question to OM or the datanodes. It begins at a random number and changes with each question.
+    ticket: u64,
+    stage: Stage,
+    /// When the stage began.
+    since_ns: u64,
+    /// The gaps, by the datanodes that could read their blocks.
+    gaps: BTreeMap<BTreeSet<DatanodeId>, Gap>,
+}
+
+/// The facts about a replica on which a result depends.
+#[derive(Debug, PartialEq, Eq)]
+struct ReplicaFacts {
+    /// The generation of the file that its datanode has.
+    stored: Option<Generation>,
+    is_unhealthy: bool,
+    /// A datanode may lose blocks when it restarts and rebuilds its index.
+    incarnation: Option<u64>,
+    is_reachable: bool,
+    is_dead: bool,
+    operational: OperationalState,
+}
+
+#[derive(Debug)]
+enum Stage {
+    /// Waits for OM's page that begins with this id.
+    Listing(LocalId),
+    /// Waits until each reader has said which blocks of the page it cannot read.
+    Reading {
+        page: CheckBlocks,
+        unreadable: BTreeMap<DatanodeId, BTreeSet<LocalId>>,
+    },
+    /// Waits until OM has confirmed each gap. A block that was deleted after it was listed looks missing too.
+    Confirming,
+    Done,
+}
+
+/// Live blocks that the same replicas could not read.
+#[derive(Debug, Default)]
+struct Gap {
+    /// The first `UNREADABLE_BLOCKS_MAX` of them.
+    blocks: BTreeSet<LocalId>,
+    is_truncated: bool,
+    /// When OM last listed one of them as live, after they were read.
+    confirmed_ns: Option<u64>,
+}
+
+impl ReadBacks {
+    /// Begins and ends read-backs, and stops waiting for replicas that take too long.
+    pub(crate) fn update(&mut self, plan: ReadBackPlan, now_ns: u64) {
+        for (id, read_back) in plan {
+            match read_back {
+                Some(read_back) => self.0.insert(id, read_back),
+                None => self.0.remove(&id),
+            };
+        }
+
+        for read_back in self.0.values_mut() {
+            if let Stage::Reading { unreadable, .. } = &read_back.stage
+                && read_back.age_ns(now_ns) >= PAGE_TIMEOUT_NS
+            {
+                read_back.readers.retain(|datanode, _| unreadable.contains_key(datanode));
+                read_back.end_page(now_ns);
+            }
+        }
+    }
+
+    /// Returns the lists to ask OM for. Read-backs under way come first, then the gaps that have waited longest.
+    pub(crate) fn wanted_lists(&self, now_ns: u64) -> Vec<WantedBlockList> {
+        let wanted = self.0.iter().filter_map(|(id, read_back)| {
+            let (confirmed_ns, first) = match read_back.stage {
+                Stage::Listing(first) => (None, first),
+                Stage::Reading { .. } => return None,
+                Stage::Confirming | Stage::Done => {
+                    let gap = read_back.gaps.values().min_by_key(|gap| gap.confirmed_ns)?;
+                    (gap.confirmed_ns, *gap.blocks.first()?)
+                }
+            };
+            let is_due = confirmed_ns.is_none_or(|at| now_ns.saturating_sub(at) >= CONFIRM_INTERVAL_NS);
+            is_due.then_some((
+                confirmed_ns,
+                WantedBlockList { container: *id, first, ticket: read_back.ticket },
+            ))
+        });
+
+        let mut wanted: Vec<_> = wanted.collect();
+        wanted.sort_by_key(|(confirmed_ns, _)| *confirmed_ns);
+        wanted.into_iter().map(|(_, list)| list).take(UNDER_WAY_MAX).collect()
+    }
+
+    /// Records a list that OM was asked for.
+    pub(crate) fn take_list(&mut self, list: LiveBlockList, now_ns: u64) {
+        let (id, page) = (list.blocks.container, list.blocks);
+        let Some(read_back) = self.asked(id, list.ticket) else { return };
+        match read_back.stage {
+            Stage::Listing(first) if first == page.first => {
+                read_back.enter(Stage::Reading { page, unreadable: BTreeMap::new() }, now_ns);
+                read_back.end_page(now_ns);
+            }
+            Stage::Listing(_) | Stage::Reading { .. } => {}
+            Stage::Confirming | Stage::Done => {
+                if !read_back.confirm(&page, now_ns) {
+                    self.0.remove(&id);
+                }
+            }
+        }
+    }
+
+    /// Returns the pages that a datanode has yet to read, each with its ticket and the generation of the replica.
+    pub(crate) fn pages_for(
+        &self,
+        datanode: DatanodeId,
+    ) -> impl Iterator<Item = (&CheckBlocks, u64, Generation)> {
+        self.0.values().filter_map(move |read_back| match &read_back.stage {
+            Stage::Reading { page, unreadable } if !unreadable.contains_key(&datanode) => {
+                Some((page, read_back.ticket, *read_back.readers.get(&datanode)?))
+            }
+            _ => None,
+        })
+    }
+
+    /// Records which blocks of a page a datanode could not read.
+    pub(crate) fn take_answer(&mut self, answer: BlocksReadBack, now_ns: u64) {
+        if let Some(read_back) = self.asked(answer.container, answer.ticket)
+            && read_back.readers.get(&answer.datanode) == Some(&answer.generation)
+            && let Stage::Reading { unreadable, .. } = &mut read_back.stage
+        {
+            unreadable.insert(answer.datanode, answer.unreadable.into_iter().collect());
+            read_back.end_page(now_ns);
+        }
+    }
+
+    fn asked(&mut self, id: ContainerId, ticket: u64) -> Option<&mut ReadBack> {
+        self.0.get_mut(&id).filter(|read_back| read_back.ticket == ticket)
+    }
+}
+
+impl ReadBack {
+    fn new(replicas: BTreeMap<DatanodeId, ReplicaFacts>, ticket: u64, now_ns: u64) -> Self {
+        let reachable = replicas.iter().filter(|(_, facts)| facts.is_reachable);
+        let readers = reachable.filter_map(|(datanode, facts)| Some((*datanode, facts.stored?))).collect();
+        let stage = Stage::Listing(LocalId(0));
+        Self { replicas, readers, ticket, stage, since_ns: now_ns, gaps: BTreeMap::new() }
+    }
+
+    fn is_done(&self) -> bool {
+        matches!(self.stage, Stage::Done)
+    }
+
+    fn has_read(&self, datanode: DatanodeId) -> bool {
+        self.readers.contains_key(&datanode)
+    }
+
+    fn age_ns(&self, now_ns: u64) -> u64 {
+        now_ns.saturating_sub(self.since_ns)
+    }
+
+    fn enter(&mut self, stage: Stage, now_ns: u64) {
+        (self.stage, self.since_ns, self.ticket) = (stage, now_ns, self.ticket.wrapping_add(1));
+    }
+
+    /// Records the gaps of the page and goes on, if all readers have answered.
+    fn end_page(&mut self, now_ns: u64) {
+        let Stage::Reading { page, unreadable } = &self.stage else { return };
+        if unreadable.len() < self.readers.len() {
+            return;
+        }
+
+        for local in unreadable.values().flatten() {
+            let holders = unreadable.iter().filter(|(_, blocks)| !blocks.contains(local));
+            let gap = self.gaps.entry(holders.map(|(datanode, _)| *datanode).collect()).or_default();
+            if gap.blocks.len() < UNREADABLE_BLOCKS_MAX {
+                gap.blocks.insert(*local);
+            } else {
+                gap.is_truncated = true;
+            }
+        }
+
+        let next = match page.last.0.checked_add(1) {
+            Some(first) => Stage::Listing(LocalId(first)),
+            None if self.gaps.is_empty() => Stage::Done,
+            None => Stage::Confirming,
+        };
+        self.enter(next, now_ns);
+    }
+
+    /// Removes from the gaps what OM no longer lists. Returns false if the container must be read again.
+    fn confirm(&mut self, page: &CheckBlocks, now_ns: u64) -> bool {
+        let live: BTreeSet<LocalId> = page.live_ids().collect();
+        let was_done = self.is_done();
+        for gap in self.gaps.values_mut() {
+            gap.blocks.retain(|local| live.contains(local) || !(page.first..=page.last).contains(local));
+            if !gap.blocks.is_disjoint(&live) {
+                gap.confirmed_ns = Some(now_ns);
+            }
+            // The gap may have further blocks, or a replica that it has held back would go by an old result.
+            if gap.blocks.is_empty() && (gap.is_truncated || was_done) {
+                return false;
+            }
+        }
+
+        self.gaps.retain(|_, gap| !gap.blocks.is_empty());
+        if !was_done && self.gaps.values().all(|gap| gap.confirmed_ns.is_some()) {
+            self.enter(Stage::Done, now_ns);
+        }
+        true
+    }
+}
+
+impl<R: Rows> Scene<'_, R> {
+    /// Whether the replicas in `staying` have read back every live block that the one on `leaving` may still read.
+    /// Every decision that gives up a replica with data asks this.
+    pub(crate) fn may_give_up(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        leaving: DatanodeId,
+        staying: &[&ReplicaRow],
+    ) -> bool {
+        let Some(result) = self.result(id, row) else { return false };
+        let staying: BTreeSet<DatanodeId> = staying
+            .iter()
+            .map(|replica| replica.datanode)
+            .filter(|datanode| *datanode != leaving && result.has_read(*datanode))
+            .collect();
+        let would_be_lost = |holders: &BTreeSet<DatanodeId>| {
+            holders.is_disjoint(&staying) && (holders.contains(&leaving) || !result.has_read(leaving))
+        };
+        result.age_ns(self.now_ns) < PROOF_AGE_MAX_NS
+            && !staying.is_empty()
+            && !result.gaps.keys().any(would_be_lost)
+    }
+
+    /// Whether the replica on `datanode` lacks a live block that a VALID one has read back. Blocks that all of them lack
+    /// do not count, or one lost block would leave the container without a source for copies.
+    pub(crate) fn is_incomplete(&self, id: ContainerId, row: &ContainerRow, datanode: DatanodeId) -> bool {
+        self.result(id, row).is_some_and(|result| {
+            result.has_read(datanode)
+                && result.gaps.keys().any(|holders| !holders.contains(&datanode) && has_valid(row, holders))
+        })
+    }
+
+    /// Whether the replica on `datanode` has read back a live block that no VALID replica can read.
+    pub(crate) fn has_last_copy(&self, id: ContainerId, row: &ContainerRow, datanode: DatanodeId) -> bool {
+        let Some(result) = self.result(id, row) else { return false };
+        let is_known = |replica: &ReplicaRow| {
+            result.has_read(replica.datanode) || self.standing(id, row, replica) == Standing::Gone
+        };
+        row.valid().all(is_known)
+            && row.valid().any(|replica| result.has_read(replica.datanode))
+            && result.gaps.keys().any(|holders| holders.contains(&datanode) && !has_valid(row, holders))
+    }
+
+    /// Decides which read-backs end and which begin. `wanted` are the containers that need one.
+    pub(crate) fn plan_read_backs(
+        &self,
+        wanted: &BTreeSet<ContainerId>,
+        seed: u64,
+    ) -> Result<ReadBackPlan, StoreError> {
+        let mut plan = ReadBackPlan::new();
+        let mut unread = wanted.clone();
+        let mut outdated = Vec::new();
+        let mut under_way = 0;
+        for (id, read_back) in &self.fleet.read_backs.0 {
+            // A result is kept during a copy, so that a copy that fails again and again is not read for each time.
+            let row = container(self.rows, *id)?.filter(|row| {
+                let is_copied = row.replicas.iter().any(|replica| replica.state == ReplicaState::Copying);
+                (wanted.contains(id) || is_copied) && read_back.replicas == self.facts(*id, row)
+            });
+            let Some(row) = row else {
+                plan.push((*id, None));
+                continue;
+            };
+
+            let is_wanted = unread.remove(id);
+            let age_max_ns = if self.awaits_proof(*id, &row) { PROOF_AGE_MAX_NS } else { RESULT_AGE_MAX_NS };
+            if !read_back.is_done() {
+                under_way += 1;
+            } else if is_wanted && read_back.age_ns(self.now_ns) >= age_max_ns {
+                outdated.push((read_back.since_ns, *id));
+            }
+        }
+
+        // Containers without a result come first, so that those which cannot be repaired do not hold up the others.
+        outdated.sort_unstable();
+        let due = unread.into_iter().chain(outdated.into_iter().map(|(_, id)| id));
+        let mut random = SplitMix(seed);
+        for id in due.take(UNDER_WAY_MAX.saturating_sub(under_way)) {
+            let Some(row) = container(self.rows, id)? else { continue };
+            plan.push((id, Some(ReadBack::new(self.facts(id, &row), random.next(), self.now_ns))));
+        }
+        Ok(plan)
+    }
+
+    /// Returns the report of the file that a datanode has for a replica. After a failed copy, the file of an INVALID
+    /// replica is of an earlier generation than its row.
+    pub(crate) fn stored(&self, id: ContainerId, replica: &ReplicaRow) -> Option<&ReplicaReport> {
+        let report = self.fleet.stored(replica.datanode, id)?;
+        (replica.state != ReplicaState::Valid || report.generation == replica.generation).then_some(report)
+    }
+
+    /// Returns the container's read-back, if it is complete and still counts.
+    fn result(&self, id: ContainerId, row: &ContainerRow) -> Option<&ReadBack> {
+        let read_back = self.fleet.read_backs.0.get(&id)?;
+        (read_back.is_done() && read_back.replicas == self.facts(id, row)).then_some(read_back)
+    }
+
+    fn facts(&self, id: ContainerId, row: &ContainerRow) -> BTreeMap<DatanodeId, ReplicaFacts> {
+        let may_hold_blocks = |replica: &&ReplicaRow| match replica.state {
+            ReplicaState::Valid | ReplicaState::Invalid => true,
+            ReplicaState::Copying => self.stored(id, replica).is_some(),
+            ReplicaState::Deleting => false,
+        };
+        let facts = row.replicas.iter().filter(may_hold_blocks).map(|replica| {
+            let (datanode, stored) = (replica.datanode, self.stored(id, replica));
+            let liveness = self.fleet.liveness(self.config, datanode, self.now_ns);
+            let facts = ReplicaFacts {
+                stored: stored.map(|report| report.generation),
+                is_unhealthy: stored.is_some_and(|report| report.is_unhealthy),
+                incarnation: self.fleet.node(datanode).map(|node| node.incarnation),
+                is_reachable: matches!(liveness, Liveness::Live | Liveness::Silent),
+                is_dead: liveness == Liveness::Dead,
+                operational: self.operational(datanode),
+            };
+            (datanode, facts)
+        });
+        facts.collect()
+    }
+}
+
+/// Whether one of these datanodes has a VALID replica.
+fn has_valid(row: &ContainerRow, datanodes: &BTreeSet<DatanodeId>) -> bool {
+    row.valid().any(|replica| datanodes.contains(&replica.datanode))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: ContainerId = ContainerId(1);
+
+    fn node(number: u128) -> DatanodeId {
+        DatanodeId(uuid::Uuid::from_u128(number))
+    }
+
+    /// Begins a read-back on the datanodes 1 and 2.
+    fn begin() -> ReadBacks {
+        let mut read_back = ReadBack::new(BTreeMap::new(), u64::MAX, 0);
+        read_back.readers = [1, 2].map(|number| (node(number), Generation(1))).into();
+        ReadBacks([(ID, read_back)].into())
+    }
+
+    /// Answers as OM. Returns the ticket that the datanodes get.
+    fn list(all: &mut ReadBacks, live: &[(u64, u32)], last: u64) -> u64 {
+        let WantedBlockList { container, first, ticket } = all.wanted_lists(CONFIRM_INTERVAL_NS)[0];
+        let live = live.iter().map(|(first, count)| (LocalId(*first), *count)).collect();
+        let blocks = CheckBlocks { container, first, last: LocalId(last), live };
+        all.take_list(LiveBlockList { ticket, blocks }, 0);
+        ticket.wrapping_add(1)
+    }
+
+    fn answer(all: &mut ReadBacks, number: u128, ticket: u64, unreadable: impl IntoIterator<Item = u64>) {
+        let (datanode, unreadable) = (node(number), unreadable.into_iter().map(LocalId).collect());
+        all.take_answer(
+            BlocksReadBack { datanode, container: ID, generation: Generation(1), ticket, unreadable },
+            0,
+        );
+    }
+
+    #[test]
+    fn every_page_is_read_and_only_live_blocks_make_gaps() {
+        let mut all = begin();
+        let first = list(&mut all, &[(1, 5)], 5);
+        answer(&mut all, 1, first, [2]);
+        answer(&mut all, 2, first, []);
+        let second = list(&mut all, &[(6, 5)], u64::MAX);
+        answer(&mut all, 1, second, []);
+        answer(&mut all, 2, first, []);
+        assert_eq!(all.pages_for(node(2)).count(), 1, "the answer was for the page before");
+        answer(&mut all, 2, second, [7]);
+        assert!(!all.0[&ID].is_done());
+
+        // Block 2 was deleted after it was listed.
+        list(&mut all, &[(7, 4)], u64::MAX);
+        list(&mut all, &[(3, 8)], u64::MAX);
+        assert!(all.0[&ID].is_done());
+        assert!(all.0[&ID].gaps.keys().eq([&BTreeSet::from([node(1)])]));
+
+        list(&mut all, &[(8, 3)], u64::MAX);
+        assert!(all.0.is_empty(), "the container is read again once block 7 is deleted too");
+    }
+
+    #[test]
+    fn a_gap_does_not_end_with_the_blocks_that_it_names() {
+        let mut all = begin();
+        let ticket = list(&mut all, &[(1, 2000)], u64::MAX);
+        answer(&mut all, 1, ticket, 1..=2000);
+        answer(&mut all, 2, ticket, []);
+        list(&mut all, &[(2000, 1)], u64::MAX);
+        assert!(all.0.is_empty());
+    }
+
+    #[test]
+    fn a_replica_that_never_answers_has_not_read() {
+        let mut all = begin();
+        let ticket = list(&mut all, &[(1, 5)], u64::MAX);
+        answer(&mut all, 1, ticket, []);
+        all.update(Vec::new(), PAGE_TIMEOUT_NS);
+        let result = &all.0[&ID];
+        assert!(result.is_done() && result.has_read(node(1)) && !result.has_read(node(2)));
+    }
+}

@@ -11,7 +11,8 @@
 //! ```
 //!
 //! Some things must hold all the time and are watched during the load. Datanodes obey no orders for other generations
-//! of a replica. Terms and votes never go back. In a gentle run no replica is left out.
+//! of a replica. Terms and votes never go back. In a gentle run no replica is left out. A read-back finds
+//! only the damage that was done on purpose.
 //!
 //! Not here: the answers given during the load (crate `checker`).
 
@@ -27,7 +28,7 @@ use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId};
 use wire::operator::{
     ContainerDetails, ContainerHealth, GetGroup, ListContainerKeys, ListContainers, PAGE_MAX,
 };
-use wire::scm::ContainerState;
+use wire::scm::{BlocksReadBack, ContainerState};
 
 use crate::gateway::Manner;
 use crate::run::Run;
@@ -42,7 +43,7 @@ const WHOLE_WITHIN: Duration = Duration::from_secs(40 * 60);
 /// How often a condition is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often terms and votes are checked.
+/// How often terms, votes and read-backs are checked.
 const TERM_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Audits a cluster after its faults.
@@ -319,6 +320,38 @@ async fn whole(run: Rc<Run>) -> Result<(), String> {
         Ok(()) => redundancy(run).await,
         waiting => waiting,
     }
+}
+
+/// Watches what read-backs find. Repair replaces a VALID replica that a bug has left incomplete, so [`whole`] would
+/// come too late to see it.
+pub(crate) async fn watch_read_backs(run: Rc<Run>) {
+    while !run.has_failed() {
+        tokio::time::sleep(TERM_INTERVAL).await;
+        for (index, answer) in run.cluster.failed_read_backs() {
+            if let Some(local) = broken_promise(&run, index, &answer).await {
+                let block = BlockId { container: answer.container, local };
+                run.violation(format!(
+                    "a VALID replica lacks what it promised: block {block} on node {index}"
+                ));
+            }
+        }
+    }
+}
+
+/// Returns a block that a VALID replica could not read although it is still live and nobody damaged it.
+async fn broken_promise(run: &Run, index: NodeIndex, answer: &BlocksReadBack) -> Option<LocalId> {
+    let all = containers(run).await.ok()?;
+    let container = all.iter().find(|details| details.container == answer.container)?;
+    let is_valid = container.replicas.iter().any(|replica| {
+        (replica.datanode, replica.generation) == (answer.datanode, answer.generation)
+            && replica.state == "valid"
+    });
+    if !is_valid || run.cluster.is_rotten(index, answer.container, answer.generation) {
+        return None;
+    }
+
+    let live = owned(run, answer.container).await.ok()?.blocks;
+    answer.unreadable.iter().copied().find(|local| live.contains_key(local))
 }
 
 fn wrong_orders(run: &Run) {

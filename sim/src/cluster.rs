@@ -533,6 +533,11 @@ impl Cluster {
         self.orders.take_wrong()
     }
 
+    /// Returns the answers to read-backs that have named unreadable blocks since the last call.
+    pub(crate) fn failed_read_backs(&self) -> Vec<(NodeIndex, wire::scm::BlocksReadBack)> {
+        self.orders.take_read_backs()
+    }
+
     /// Removes all faults of all disks.
     pub(crate) fn heal_disks(&self) {
         for (index, disks) in &*self.disks.borrow() {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use platform::node::NodeIndex;
 use wire::ids::{ContainerId, Generation};
-use wire::scm::{DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport, ScmReply};
+use wire::scm::{BlocksReadBack, DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport, ScmReply};
 
 /// Records deletion orders, and changes them while it is on.
 #[derive(Default)]
@@ -25,6 +25,8 @@ pub(crate) struct Orders {
 struct Shared {
     replicas: BTreeMap<(NodeIndex, ContainerId, Generation), Known>,
     wrong: Vec<String>,
+    /// Answers to read-backs that name unreadable blocks, until the audit has judged them.
+    read_backs: Vec<(NodeIndex, BlocksReadBack)>,
 }
 
 /// What is known of a whole replica.
@@ -44,6 +46,18 @@ impl Orders {
     /// Returns deletions that were done although they were ordered for another generation.
     pub(crate) fn take_wrong(&self) -> Vec<String> {
         std::mem::take(&mut self.shared.lock().wrong)
+    }
+
+    /// Records the answer of `node` to a read-back.
+    pub(crate) fn note_read_back(&self, node: NodeIndex, answer: &BlocksReadBack) {
+        if !answer.unreadable.is_empty() {
+            self.shared.lock().read_backs.push((node, answer.clone()));
+        }
+    }
+
+    /// Returns the answers that have named unreadable blocks since the last call.
+    pub(crate) fn take_read_backs(&self) -> Vec<(NodeIndex, BlocksReadBack)> {
+        std::mem::take(&mut self.shared.lock().read_backs)
     }
 
     /// Handles SCM's answer to a report of `node`, on its way back.

@@ -238,6 +238,7 @@ async fn load(run: &Rc<Run>, options: &Options) {
         clients.push(tokio::task::spawn_local(workload::versions::client(run.clone(), number)));
     }
     tokio::task::spawn_local(audit::watch_terms(run.clone()));
+    tokio::task::spawn_local(audit::watch_read_backs(run.clone()));
     let faults = tokio::task::spawn_local(faults::break_things(run.clone()));
     if run.swarm.is_gentle {
         tokio::task::spawn_local(audit::watch_gently(run.clone()));

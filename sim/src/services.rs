@@ -124,6 +124,9 @@ impl ScmService for Link {
     async fn handle(&self, request: ScmRequest) -> Result<ScmReply, Failure> {
         let link = self.clone();
         let reports = reports_of(&request).to_vec();
+        if let ScmRequest::BlocksReadBack(answer) = &request {
+            self.orders.note_read_back(self.from, answer);
+        }
         let serve = move || {
             let (link, request) = (link.clone(), request.clone());
             async move {

@@ -29,6 +29,7 @@ ONE_PROCESS_ONLY = [
     ("test_console", "starts what it needs; the tests' clusters have no console.address"),
     ("test_crash.py", "a failpoint aborts the process that comes to it; crashes in clusters are the simulator's"),
     ("test_damage.py", "damages the one copy there is; a cluster repairs such damage from the others"),
+    ("test_repair.py", "starts the clusters that it needs, and single servers for what they must refuse"),
     ("test_damaged_pages.py", "damages the databases of the one server there is"),
     ("test_disk.py", "fills or damages the one disk there is; a cluster serves on, as `cargo xtask chaos` shows"),
     ("test_damaged_log.py", "damages the log of a group with one voter; with more, the node is replaced"),
@@ -84,7 +85,7 @@ class Node:
 class Cluster(Server):
     """A cluster that can be started, stopped or killed, and started again on the same directories."""
 
-    def __init__(self, directory, config=None, environment=None):
+    def __init__(self, directory, config=None, environment=None, roles=None):
         self.directory = pathlib.Path(directory)
         self.directory.mkdir(parents=True, exist_ok=True)
         self.data = self.directory / "data"
@@ -95,7 +96,7 @@ class Cluster(Server):
             "FERROZONE_ROOT_PASSWORD": servers.ROOT_SECRET_KEY,
             **(environment or {}),
         }
-        roles = ["meta"] * METAS + ["datanode"] * DATANODES + ["gateway"] * GATEWAYS
+        roles = roles or ["meta"] * METAS + ["datanode"] * DATANODES + ["gateway"] * GATEWAYS
         self.nodes = [Node(role, port) for role, port in zip(roles, free_ports(len(roles)))]
         self.init()
         self.configure(merged(default_config(), config or {}))

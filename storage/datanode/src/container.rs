@@ -9,6 +9,9 @@
 //! listed in `writing` and `in_flight` until its bytes are synced. Then its block is in `recent` until the index has
 //! it. Readers pin a block, so that deletion punches only what no reader uses.
 //!
+//! The extent of a long block begins as a hole and gets disk space as its bytes arrive ([`Reservation::back`]). So a
+//! client cannot fill the disk by announcing bytes that it never sends.
+//!
 //! Lock order: `growth` before `state`, and the disk's index writer before `state`.
 //!
 //! Invariants:
@@ -18,7 +21,7 @@
 //! Not here: the bytes of extents (`write`, `read`), the sync (`group_commit`), deletion (`deletion`).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -35,6 +38,11 @@ use platform::disk::{BlockFile, OpenMode, is_of_process, write_zeros};
 
 /// Number of zero bytes written per hold of the growth lock. A writer that needs the lock waits no longer than that.
 const PREPARE_SLICE_BYTES: u64 = 256 << 10;
+/// Maximum number of bytes of disk space that a block gets before any of it has arrived.
+const UPFRONT_BYTES_MAX: u64 = 1 << 20;
+/// A longer block gets space for this many more bytes for each byte that has arrived, up to one growth step. The pieces
+/// grow quickly, so a block needs few of them and stays nearly contiguous on the disk.
+const AHEAD_FACTOR: u64 = 3;
 
 /// One replica on one disk.
 pub(crate) struct Container {
@@ -239,7 +247,13 @@ impl Container {
             return Err(BlockError::Refused(self.id(), why));
         }
         let size = self.layout.extent_bytes(reserved);
-        let Some(offset) = self.allocate(local, size, may_block)? else { return Ok(Begin::MustWait) };
+        let is_sparse = reserved > UPFRONT_BYTES_MAX;
+        let allocated = match is_sparse {
+            true => may_block.then(|| self.allocate_sparse(local, size)).transpose()?,
+            false => self.allocate(local, size, may_block)?.map(|offset| (offset, offset + size)),
+        };
+        let Some((offset, backed_end)) = allocated else { return Ok(Begin::MustWait) };
+
         let header = ExtentHeader {
             block: self.block(local),
             generation: self.header.generation,
@@ -247,7 +261,46 @@ impl Container {
             reserved,
             is_exact,
         };
-        Ok(Begin::Reserved(Reservation { container: self.clone(), header, offset, size, is_settled: false }))
+        let mut reservation =
+            Reservation { container: self.clone(), header, offset, size, backed_end, is_settled: false };
+        if is_sparse {
+            reservation.release_surplus()?;
+        }
+        Ok(Begin::Reserved(reservation))
+    }
+
+    /// Like [`Self::allocate`], but makes the file longer without taking disk space. Also returns up to where the extent
+    /// has space already. It blocks.
+    fn allocate_sparse(self: &Arc<Self>, local: LocalId, size: u64) -> Result<(u64, u64), BlockError> {
+        let file = self.file()?;
+        let _growth = self.growth.lock();
+        let (backed_end, lacking) = {
+            let mut state = self.state.lock();
+            self.check_fit(&mut state, size)?;
+            (state.allocated_end, (state.next_offset + size).saturating_sub(state.allocated_end))
+        };
+
+        // Refuse a block that cannot fit now, while its writer can still choose another datanode.
+        if !self.disk.has_room(lacking)? {
+            return Err(BlockError::DiskFull);
+        }
+
+        // Recovery recognises only extents that end within the file. This repeats if small blocks took space meanwhile,
+        // which they can do only below `zeroed_end`.
+        loop {
+            let mut state = self.state.lock();
+            self.check_fit(&mut state, size)?;
+            let end = state.next_offset + size;
+            if end <= state.allocated_end {
+                let offset = take(&mut state, local, size);
+                return Ok((offset, backed_end.clamp(offset, end)));
+            }
+            drop(state);
+
+            file.set_length(end).map_err(|error| self.disk.io_failed("grow a container", error))?;
+            wire::failpoint::hit("datanode_container_grown");
+            self.state.lock().allocated_end = end;
+        }
     }
 
     /// Returns the offset of `size` bytes that belong to this write forever, or None if that would block and must not.
@@ -604,12 +657,50 @@ pub(crate) struct Reservation {
     pub(crate) header: ExtentHeader,
     pub(crate) offset: u64,
     pub(crate) size: u64,
+    /// The offset in the file from which the extent has no disk space yet.
+    backed_end: u64,
     is_settled: bool,
 }
 
 impl Reservation {
     pub(crate) fn local(&self) -> LocalId {
         self.header.block.local
+    }
+
+    /// Frees the space beyond [`UPFRONT_BYTES_MAX`] that the file had reserved for small blocks. They will reserve as much
+    /// again, so each stalled block would otherwise hold a whole growth step.
+    fn release_surplus(&mut self) -> Result<(), BlockError> {
+        let kept_end = self.offset + UPFRONT_BYTES_MAX;
+        if self.backed_end > kept_end {
+            let punched = self.container.file()?.punch(kept_end, self.backed_end - kept_end);
+            punched.map_err(|error| self.container.disk.io_failed("free space ahead of a block", error))?;
+            self.backed_end = kept_end;
+        }
+        Ok(())
+    }
+
+    /// Takes disk space for a range of the file that is about to be written, and for some bytes after it. Ranges must come
+    /// in ascending order. The disk's reserve stays free.
+    pub(crate) fn back(&mut self, range: Range<u64>) -> Result<(), BlockError> {
+        if range.end <= self.backed_end {
+            return Ok(());
+        }
+
+        let disk = &self.container.disk;
+        let ahead = ((range.end - self.offset) * AHEAD_FACTOR).min(disk.growth_step());
+        let from = range.start.max(self.backed_end);
+        let to = (range.end + ahead).min(self.offset + self.size);
+
+        // Without the lock, many blocks could count on the same free space and together use up the reserve.
+        let file = self.container.file()?;
+        let _growth = self.container.growth.lock();
+        if !disk.has_room(to - from)? {
+            return Err(BlockError::DiskFull);
+        }
+        let reserved = file.reserve(from, to - from);
+        reserved.map_err(|error| disk.io_failed("reserve space for a block", error))?;
+        self.backed_end = to;
+        Ok(())
     }
 
     /// Records the block as durable. Call only after its bytes were synced.

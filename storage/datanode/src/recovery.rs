@@ -31,6 +31,9 @@ use platform::disk::{BlockFile, is_of_process};
 /// Number of bytes examined per read.
 const WINDOW_BYTES: usize = 1 << 20;
 
+/// A page to compare with. That is much faster than testing each byte, and unfinished writes can leave long holes.
+static ZERO_PAGE: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
+
 /// Maximum number of unreadable pages in one file. With more, the disk is given up.
 const UNREADABLE_PAGES_MAX: u64 = 256;
 
@@ -87,7 +90,7 @@ pub fn scan(
                 continue;
             }
         };
-        if page.iter().all(|byte| *byte == 0) {
+        if ZERO_PAGE.starts_with(page) {
             offset += PAGE_BYTES;
             continue;
         }

@@ -295,6 +295,7 @@ impl StreamWriter {
             return Ok(());
         }
         let from_data = whole - self.carry.len();
+        self.reservation.back(self.position..self.position + whole as u64)?;
         self.write_at(self.position, &[&self.carry, &data[..from_data]])?;
         self.position += whole as u64;
         self.carry.clear();
@@ -328,6 +329,8 @@ impl StreamWriter {
         // The data ends in `carry`. The space between it and the tail was never written, so it is zero already, except
         // within the pages written here.
         let data_end = self.position + self.carry.len() as u64;
+        self.reservation.back(self.position..data_end.next_multiple_of(PAGE_BYTES))?;
+        self.reservation.back(tail_page..end)?;
         if data_end > tail_page {
             let mut last = std::mem::take(&mut self.carry);
             last.resize((tail_at - self.position) as usize, 0);

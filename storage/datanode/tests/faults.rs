@@ -73,6 +73,42 @@ async fn spread(rig: &Rig, two: &SimulatedDisk) -> (u64, u64) {
 }
 
 #[test]
+fn a_block_takes_space_as_its_bytes_arrive() {
+    const MIB: u64 = 1 << 20;
+    simulated(1, async {
+        let mut rig = Rig::on(SimulatedDisk::new(32 * MIB), |_| {}).await;
+        let small = rig.write(1, 0, b"small").await.unwrap();
+        let free = || rig.disk.room().unwrap().available;
+        let before = free();
+
+        // A block announces 20 MiB and stalls after the first.
+        let run = ChunkRun::new(Bytes::from(pattern(1, MIB as usize)));
+        let runs = |count| futures_util::stream::iter(vec![Ok(run.clone()); count]);
+        let (resume, resumed) = tokio::sync::oneshot::channel();
+        let body = runs(1).chain(futures_util::stream::once(resumed).flat_map(Result::unwrap));
+        let mut stalled = rig.datanode.write_block(rig.write_request(1, 1, 20 * MIB), Box::pin(body));
+        assert!(tokio::time::timeout(Duration::from_secs(1), &mut stalled).await.is_err());
+        assert!(free() > before - 4 * MIB);
+
+        // Another block gets the space. The first one then finds the disk full, and leaves nothing behind.
+        let data = pattern(2, 16 * MIB as usize);
+        let long = rig.write(1, 2, &data).await.unwrap();
+        resume.send(runs(19)).unwrap();
+        assert_eq!(stalled.await.unwrap_err().status, Status::DiskFull);
+        assert!(free() > before - 18 * MIB);
+
+        // A block that cannot fit is refused before its first byte.
+        let silent = Box::pin(futures_util::stream::pending());
+        let refused = rig.datanode.write_block(rig.write_request(1, 3, 20 * MIB), silent).await;
+        assert_eq!(refused.unwrap_err().status, Status::DiskFull);
+
+        rig.restart(false).await;
+        assert_eq!(rig.read(&small, 0, 5).await.unwrap(), b"small");
+        assert!(rig.read(&long, 0, 16 * MIB).await.unwrap() == data);
+    });
+}
+
+#[test]
 fn an_index_that_cannot_be_read_is_not_made_again() {
     simulated(1, async {
         let mut rig = Rig::new().await;

@@ -12,7 +12,8 @@ import pytest
 
 from harness.admin import problems
 from harness.clients import body_of, client_of, keys_of, pattern, set_versioning
-from harness.server import SMALL_SIZES, binary, merged, strip_colours
+from harness.raw import Connection, Raw, head_bytes
+from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY, SMALL_SIZES, binary, merged, strip_colours
 from harness.waiting import wait_until
 
 MIB = 1 << 20
@@ -76,6 +77,46 @@ def test_a_full_disk_refuses_writes_and_recovers(make_server, tmp_path):
         for key, body in stored.items():
             assert body_of(s3, "box", key) == body, "nothing is lost"
         server.stop()
+
+
+@pytest.mark.parametrize("uploads", [1, pytest.param(24, marks=pytest.mark.slow)])
+def test_declared_bytes_take_no_space(make_server, tmp_path, uploads):
+    with small_disk(tmp_path / "disk", 1024 * MIB) as disk, contextlib.ExitStack() as connections:
+        server = make_server(directory=disk / "server").start()
+        alt = client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY)
+        alt.create_bucket(Bucket="other")
+        alt.put_object(Bucket="other", Key="small", Body=b"x")
+        client_of(server).create_bucket(Bucket="box")
+        (container,) = server.data.rglob("*.container")
+
+        for number in range(uploads):
+            declared = [("Content-Length", str(256 * MIB))]
+            headers = Raw(server.address).signed("PUT", f"/box/{number}", declared, payload_hash="UNSIGNED-PAYLOAD", length=False)
+            body = os.urandom(1_000_000)
+            connections.enter_context(Connection(server.address)).send(head_bytes("PUT", f"/box/{number}", headers) + body)
+            wait_until("the first bytes on the disk", lambda: holds(container, body[:64]))
+            alt.put_object(Bucket="other", Key="small", Body=b"x")
+            assert container.stat().st_blocks * 512 < (16 + 4 * number) * MIB
+
+        body = os.urandom(22 * MIB)
+        alt.put_object(Bucket="other", Key="long", Body=body)
+        assert list(server.data.rglob("*.container")) == [container], "the declared bytes filled a container"
+        server.kill()
+        assert body_of(client_of(server.start(), ALT_ACCESS_KEY, ALT_SECRET_KEY), "other", "long") == body
+        server.kill()
+
+
+def holds(path, data):
+    """Returns whether a file contains these bytes, without reading its holes."""
+    with open(path, "rb", buffering=0) as file, contextlib.suppress(OSError):
+        end = 0
+        while True:
+            # This raises an error after the last data.
+            start = file.seek(end, os.SEEK_DATA)
+            end = file.seek(start, os.SEEK_HOLE)
+            if data in os.pread(file.fileno(), end - start, start):
+                return True
+    return False
 
 
 def fill_up(directory):

@@ -18,6 +18,10 @@
 //! out of its budget (see [`body_memory`]). Where memory is scarce, it can ask for less with
 //! [`KeySink::spare_memory`].
 //!
+//! A block takes its whole length in its container, even if the client never sends it. So the bytes that
+//! were announced but not sent are limited for the whole gateway. Beyond that limit, a body begins with a
+//! short block and gets longer ones as its bytes arrive.
+//!
 //! A pipeline of two datanodes tolerates no failure. One replica alone cannot be committed, and bytes that
 //! are no longer in memory cannot be written elsewhere. So a longer body is written to such a pipeline in
 //! blocks that fit in memory. Each is acknowledged before the next begins, so a failure costs only one block
@@ -34,6 +38,7 @@
 //! Not here: ETag and S3 checksums (gateway), which datanodes have failed (see `block_write`).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -71,6 +76,11 @@ const RUNS_HELD: usize = RUNS_IN_FLIGHT_MAX + 2;
 /// MiB must still fit one commit. At 1 MiB each, this many blocks last until SCM opens containers on three
 /// datanodes again.
 const SHORT_BLOCKS_MAX: usize = 40;
+/// Maximum number of bytes that long blocks may have announced and not sent. It is less than half a container.
+/// Honest clients reach it only with many uploads at once, where the syncs of a few more blocks overlap.
+const UNSENT_BYTES_MAX: u64 = 2 << 30;
+/// Beyond that limit, a block is at most this many times as long as what its body has sent before.
+const BLOCK_GROWTH_FACTOR: u64 = 4;
 /// How many blocks are tried for the same bytes, after refusals and failures.
 const BLOCKS_TRIED_MAX: u32 = 7;
 /// How long a datanode that failed a write is avoided, unless it acknowledges a block before. This is twice
@@ -107,6 +117,9 @@ pub struct KeyWriter {
     datanodes: Arc<Datanodes>,
     degrades: Arc<Degrades>,
     failed: Arc<FailedNodes>,
+    /// Bytes that long blocks have announced, minus the bytes streamed since. An abandoned block stays in this
+    /// sum until other bodies have made up for it, because its place in the container is never reused.
+    unsent_bytes: Arc<AtomicU64>,
 }
 
 impl KeyWriter {
@@ -114,7 +127,13 @@ impl KeyWriter {
     pub fn new(session: Arc<Session>, datanodes: Arc<Datanodes>) -> Self {
         let failed = Arc::new(FailedNodes::new(FAILED_MEMORY));
         let loans = Loans::new(session.clone(), failed.clone());
-        Self { loans, datanodes, degrades: Arc::new(Degrades::new(session)), failed }
+        Self {
+            loans,
+            datanodes,
+            degrades: Arc::new(Degrades::new(session)),
+            failed,
+            unsent_bytes: Arc::default(),
+        }
     }
 
     /// Writes a body that is completely here and at most one run long (`CHUNK_RUN_BYTES_MAX`). An empty body
@@ -482,6 +501,9 @@ impl KeySink {
             let room = open.capacity - open.length;
             let piece = run.split_to((run.len() as u64).min(room) as usize);
             self.streamed += piece.len() as u64;
+            let sent = |unsent: u64| Some(unsent.saturating_sub(piece.len() as u64));
+            // This cannot fail, because `sent` always returns a value.
+            let _ = self.writer.unsent_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sent);
             open.add(ChunkRun::new(piece));
             if !open.is_full() {
                 open = self.writer.advance(open, false, &mut self.written).await?;
@@ -504,7 +526,18 @@ impl KeySink {
         };
         let kind = Streamed { is_exact, memory: self.memory as u64 };
         let lent = self.writer.loans.take(self.replication).await?;
-        Ok(self.writer.open(lent, wanted, 0, kind, &mut self.written))
+
+        // The declared length is believed only while few announced bytes are outstanding.
+        let unsent = &self.writer.unsent_bytes;
+        let earned = (self.streamed * BLOCK_GROWTH_FACTOR).max(STREAM_BUFFER_BYTES as u64);
+        let is_believed = unsent.load(Ordering::Relaxed) + wanted.min(BLOCK_BYTES_MAX) <= UNSENT_BYTES_MAX;
+        let wanted = if is_believed { wanted } else { wanted.min(earned) };
+
+        let open = self.writer.open(lent, wanted, 0, kind, &mut self.written);
+        if open.capacity > earned {
+            unsent.fetch_add(open.capacity, Ordering::Relaxed);
+        }
+        Ok(open)
     }
 }
 

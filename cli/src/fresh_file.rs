@@ -8,6 +8,7 @@
 //!
 //! Not here: files that a server rewrites (`identity::write_json`).
 
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -15,10 +16,13 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context, bail};
+use sha2::{Digest, Sha256};
 use tempfile::{NamedTempFile, TempDir, TempPath};
 
 /// Length of the pieces in which files are read, in bytes.
 const READ_BYTES: usize = 1 << 20;
+/// Maximum length in bytes of a name that is repeated in its temporary name. That adds up to 23, and file systems allow 255.
+const REPEATED_NAME_BYTES_MAX: usize = 232;
 
 /// A file that does not have its final name yet. If it is dropped before `keep`, it is deleted, unless it was begun by
 /// [`FreshFile::resume`].
@@ -40,8 +44,7 @@ impl FreshFile {
     /// Begins a file that will be named `place`, and replaces an existing file of that name.
     pub(crate) fn begin_replacing(place: &Path, mode: u32) -> anyhow::Result<Self> {
         let name = place.file_name().with_context(|| format!("{} names no file", place.display()))?;
-        let mut prefix = std::ffi::OsString::from(".");
-        prefix.push(name);
+        let prefix = hidden_name(name);
         let part = tempfile::Builder::new()
             .prefix(&prefix)
             .suffix(".part")
@@ -58,8 +61,7 @@ impl FreshFile {
     pub(crate) fn resume(place: &Path, mode: u32, version: &str) -> anyhow::Result<Self> {
         let name = place.file_name().with_context(|| format!("{} names no file", place.display()))?;
         let version: String = version.chars().filter(char::is_ascii_alphanumeric).take(16).collect();
-        let mut part = std::ffi::OsString::from(".");
-        part.push(name);
+        let mut part = hidden_name(name);
         part.push(format!(".{version}.part"));
         let path = directory(place).join(part);
         let file = File::options().read(true).append(true).create(true).mode(mode).open(&path);
@@ -120,8 +122,7 @@ impl FreshDirectory {
     /// Begins a directory that will be named `place`, which must not exist. Its parent directories are created.
     pub(crate) fn begin(place: &Path) -> anyhow::Result<Self> {
         let name = place.file_name().with_context(|| format!("{} names no directory", place.display()))?;
-        let mut prefix = std::ffi::OsString::from(".");
-        prefix.push(name);
+        let mut prefix = hidden_name(name);
         prefix.push(".");
         let above = directory(place);
         fs::create_dir_all(above).with_context(|| format!("create directory {}", above.display()))?;
@@ -187,6 +188,17 @@ fn sync_directory(directory: &Path) -> anyhow::Result<()> {
     File::open(directory)
         .and_then(|opened| opened.sync_all())
         .with_context(|| format!("sync {}", directory.display()))
+}
+
+/// Returns how the temporary name for `name` begins. A long name is replaced by its hash, because two names that were cut
+/// short could share a temporary file.
+fn hidden_name(name: &OsStr) -> OsString {
+    let mut hidden = OsString::from(".");
+    match name.len() <= REPEATED_NAME_BYTES_MAX {
+        true => hidden.push(name),
+        false => hidden.push(hex::encode(Sha256::digest(name.as_encoded_bytes()))),
+    }
+    hidden
 }
 
 /// Returns the directory of a file.

@@ -138,6 +138,60 @@ def test_a_key_cannot_leave_its_folder(run, s3, bucket, tmp_path):
     assert [str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()] == ["deep/target/fine"]
 
 
+BESIDE_PHOTOS = ["photos", "photos-2025/a", "photos.zip", "photos0"]
+
+
+@pytest.mark.parametrize("folder", ["photos", "photos/"])
+def test_rm_deletes_only_the_folder(run, s3, bucket, folder):
+    for key in [*BESIDE_PHOTOS, "photos/", "photos/a", "photos/b/c"]:
+        s3.put_object(Bucket=bucket, Key=key, Body=b"")
+    for _ in range(2):
+        run("rm", "-r", f"s3://{bucket}/{folder}")
+        assert keys_of(s3, bucket) == BESIDE_PHOTOS
+
+
+def test_a_dry_run_of_rm_deletes_nothing(run, s3, versioned):
+    ids = [s3.put_object(Bucket=versioned, Key=key, Body=b"")["VersionId"] for key in ("p/a", "pa")]
+    address = f"s3://{versioned}/p/a"
+    assert run("rm", "--dry-run", "-r", f"s3://{versioned}/p").decode() == f"would delete {address}\n"
+    assert run("rm", "--dry-run", address).decode() == f"would delete {address}\n"
+    assert run("rm", "--dry-run", f"--version-id={ids[0]}", address).decode() == f"would delete {address} version {ids[0]}\n"
+    assert versions_of(s3, versioned) == set(ids)
+
+
+def test_cp_copies_only_the_folder(run, s3, bucket, tmp_path):
+    for key in [*BESIDE_PHOTOS, "photos/a"]:
+        s3.put_object(Bucket=bucket, Key=key, Body=b"")
+    run("cp", "-r", f"s3://{bucket}/photos", str(tmp_path / "back"))
+    assert os.listdir(tmp_path / "back") == ["a"]
+    run("cp", "-r", f"s3://{bucket}/photos", f"s3://{bucket}/photos-copy")
+    assert keys_of(s3, bucket) == sorted([*BESIDE_PHOTOS, "photos/a", "photos-copy/a"])
+    assert "no folder" in run("cp", "-r", f"s3://{bucket}/phot", str(tmp_path), code=1)
+
+
+@pytest.mark.parametrize("command", ["cp", "mv"])
+def test_a_folder_that_goes_up_does_not_overwrite_itself(run, s3, bucket, command):
+    for key in ("a/a/x", "a/x"):
+        s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
+    assert "an object of the source" in run(command, "-r", f"s3://{bucket}/a", f"s3://{bucket}", code=1)
+    assert (body_of(s3, bucket, "x"), body_of(s3, bucket, "a/a/x")) == (b"a/x", b"a/a/x")
+
+
+@pytest.mark.parametrize("command", ["cp -r", "mv -r", "sync"])
+def test_the_longest_file_names_are_fetched(run, s3, bucket, tmp_path, command):
+    names = ["n" * length for length in (232, 233, 244, 254, 255)] + ["語" * 85, "x" + "ü" * 127]
+    for name in names:
+        s3.put_object(Bucket=bucket, Key=name, Body=b"same")
+    run(*command.split(), f"s3://{bucket}", str(tmp_path / "back"))
+    assert {path.name: path.read_bytes() for path in (tmp_path / "back").iterdir()} == dict.fromkeys(names, b"same")
+
+
+@pytest.mark.parametrize("command", ["cp -r", "mv -r", "sync"])
+def test_content_under_the_name_of_a_folder_is_not_skipped_silently(run, s3, bucket, tmp_path, command):
+    s3.put_object(Bucket=bucket, Key="odd/", Body=b"content")
+    assert "cannot become a file" in run(*command.split(), f"s3://{bucket}", str(tmp_path / "back"), code=1)
+
+
 def test_files_and_objects_move(run, s3, bucket, tmp_path):
     long = pattern(PART + 1)
     (tmp_path / "tree/x").mkdir(parents=True)
@@ -220,6 +274,7 @@ def test_deleted_keys_come_back(run, sh_key, s3, versioned):
     for key in ("p/a", "p/b", "p/b", "pc"):
         s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
     run("rm", "-r", f"s3://{bucket}/p")
+    run("rm", f"s3://{bucket}/pc")
     # The versions of a key can fill several pages.
     s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "p/b"}] * 1000})
     first = sh_key("versions", f"/s3v/{bucket}/p/a").splitlines()

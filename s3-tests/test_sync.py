@@ -162,3 +162,24 @@ def test_a_long_download_is_continued_and_verified(sync, s3, bucket, tmp_path):
     part.write_bytes(data[:PART])
     assert sync(f"s3://{bucket}", tmp_path)["copied"] == 1
     assert [path.name for path in tmp_path.iterdir()] == ["long"] and (tmp_path / "long").read_bytes() == data
+
+
+@pytest.mark.parametrize("algorithm", ["SHA256", "CRC64NVME"])
+def test_a_newer_target_is_not_taken_for_a_copy(sync, s3, bucket, tmp_path, algorithm):
+    """An object in parts has no MD5, and with SHA-256 no checksum of its whole content either."""
+    where = dict(Bucket=bucket, Key="from/k")
+    # The server computes a CRC-64 unless it is asked for something else.
+    checksum = {"ChecksumAlgorithm": algorithm} if algorithm == "SHA256" else {}
+    where["UploadId"] = s3.create_multipart_upload(**where, **checksum)["UploadId"]
+    sent = s3.upload_part(**where, **checksum, PartNumber=1, Body=b"right")
+    part = {name: sent[name] for name in ("ETag", "ChecksumSHA256") if name in sent}
+    s3.complete_multipart_upload(**where, MultipartUpload={"Parts": [{"PartNumber": 1, **part}]})
+
+    for body, copied in [(b"wrong", 1), (b"right", 0)]:
+        s3.put_object(Bucket=bucket, Key="to/k", Body=body)
+        assert sync(f"s3://{bucket}/from", f"s3://{bucket}/to")["copied"] == copied
+        assert body_of(s3, bucket, "to/k") == b"right"
+
+    (tmp_path / "k").write_bytes(b"wrong")
+    assert [sync(f"s3://{bucket}/from", tmp_path)["copied"] for _ in range(2)] == [1, 0]
+    assert (tmp_path / "k").read_bytes() == b"right"

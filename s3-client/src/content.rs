@@ -11,6 +11,7 @@ use wire::checksum::ChecksumAlgorithm;
 /// Takes bytes in order, and then says whether they are the content of an object.
 pub struct ContentCheck {
     digest: Digest,
+    algorithm: ChecksumAlgorithm,
     stored: u64,
 }
 
@@ -26,8 +27,13 @@ impl ContentCheck {
             let value = STANDARD.decode(headers.get(algorithm.header())?).ok()?;
             let is_whole = value.len() == algorithm.value_bytes();
             let stored = value.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
-            is_whole.then(|| Self { digest: Digest::new(crc), stored })
+            is_whole.then(|| Self { digest: Digest::new(crc), algorithm, stored })
         })
+    }
+
+    /// Returns whether two objects have the same checksum, or `None` if their algorithms differ.
+    pub fn matches(&self, other: &Self) -> Option<bool> {
+        (self.algorithm == other.algorithm).then_some(self.stored == other.stored)
     }
 
     /// Takes the next bytes.

@@ -163,8 +163,14 @@ pub(super) fn files(folder: &Path) -> anyhow::Result<Listing<'static>> {
 }
 
 /// Lists the objects whose keys begin with the address. Without `with_folders`, keys that end with a slash are skipped:
-/// they stand for folders, and cannot be files.
-pub(super) fn keys<'a>(client: &'a S3Client, place: &'a S3Address, with_folders: bool) -> Listing<'a> {
+/// they stand for folders, and cannot be files. In a source they are listed if they have content, which must not be lost
+/// silently.
+pub(super) fn keys<'a>(
+    client: &'a S3Client,
+    place: &'a S3Address,
+    with_folders: bool,
+    is_source: bool,
+) -> Listing<'a> {
     let listed = objects(client, place).map(|object| {
         let object = object?;
         let name = object.key.get(place.key.len()..).unwrap_or_default().to_owned();
@@ -172,6 +178,7 @@ pub(super) fn keys<'a>(client: &'a S3Client, place: &'a S3Address, with_folders:
         Ok(Listed::Item(Item { name, content: Content::Object(address, object) }))
     });
     let is_wanted = move |listed: &anyhow::Result<Listed>| match listed {
+        Ok(Listed::Item(item)) if is_source && item.size() > 0 => true,
         Ok(Listed::Item(item)) => !item.name.is_empty() && (with_folders || !item.name.ends_with('/')),
         _ => true,
     };

@@ -47,7 +47,7 @@ pub(crate) struct CpArgs {
     /// File, folder, s3://BUCKET/KEY, or - for standard output. Files and objects that exist are replaced.
     #[arg(value_parser = parse_address)]
     target: Address,
-    /// Copy everything below a folder, or every object whose key begins with this.
+    /// Copy everything below a folder.
     #[arg(short, long)]
     recursive: bool,
     #[command(flatten)]
@@ -80,7 +80,10 @@ pub(crate) struct MvArgs {
 /// A step to take, or the reason why it cannot be taken.
 type Planned = anyhow::Result<Step>;
 
-pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn cp(mut args: CpArgs) -> anyhow::Result<ExitCode> {
+    if args.recursive && args.target != Address::Standard {
+        make_folder(&mut args.source);
+    }
     steps::run(&args.server, false, async |transfers| {
         match (&args.source, &args.target) {
             (Address::Standard, Address::S3(to)) => {
@@ -94,6 +97,9 @@ pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
                 fetch(&transfers.client, from, write_out).await?;
                 return Ok(ExitCode::SUCCESS);
             }
+            (Address::S3(from), _) if args.recursive && is_missing(&transfers.client, from).await? => {
+                bail!("there is no folder {from}; a single object is copied without --recursive");
+            }
             _ => {}
         }
         let steps = plan(&transfers.client, &args.source, &args.target, args.recursive)?;
@@ -104,9 +110,8 @@ pub(super) async fn cp(args: CpArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub(super) async fn mv(mut args: MvArgs) -> anyhow::Result<ExitCode> {
-    if let (Address::S3(from), true) = (&mut args.source, args.recursive) {
-        // Otherwise "a" would also name "a/b/c" and "a/bc", and two objects could become one.
-        from.key = folder_of(from);
+    if args.recursive {
+        make_folder(&mut args.source);
     }
     steps::run(&args.server, true, async |transfers| {
         let moved = Cell::new(0_u64);
@@ -127,6 +132,18 @@ pub(super) async fn mv(mut args: MvArgs) -> anyhow::Result<ExitCode> {
         Ok(outcome(failed, "moved"))
     })
     .await
+}
+
+/// Makes an address name only a folder. Otherwise `photos` would also name `photos-2025/`, and two objects could become one.
+fn make_folder(address: &mut Address) {
+    if let Address::S3(place) = address {
+        place.key = folder_of(place);
+    }
+}
+
+/// Returns whether an address names a folder that no key lies in.
+pub(super) async fn is_missing(client: &S3Client, folder: &S3Address) -> anyhow::Result<bool> {
+    Ok(!folder.key.is_empty() && objects(client, folder).next().await.transpose()?.is_none())
 }
 
 fn outcome(failed: u64, done: &str) -> ExitCode {
@@ -165,7 +182,13 @@ fn plan<'a>(
             }
             below(client, from, move |from_key| {
                 let key = format!("{folder}{}", relative(&from_key.key, &from.key));
-                Ok(Step::Within { to: S3Address::new(&to.bucket, &key), from: from_key })
+                let to = S3Address::new(&to.bucket, &key);
+                if to.bucket == from.bucket && key.starts_with(&from.key) {
+                    bail!(
+                        "{from_key} would become {to}, and could replace an object of the source: name another place"
+                    );
+                }
+                Ok(Step::Within { to, from: from_key })
             })
         }
         (Address::S3(from), Address::S3(to)) => {
@@ -226,14 +249,14 @@ pub(super) fn objects<'a>(
     pages.flat_map(stream::iter).boxed()
 }
 
-/// Plans a step for each object below an address. Skips the keys of empty folders, which end with a slash.
+/// Plans a step for each object below an address. Skips the markers of folders.
 fn below<'a>(
     client: &'a S3Client,
     from: &'a S3Address,
     plan: impl Fn(S3Address) -> Planned + Send + 'a,
 ) -> BoxStream<'a, Planned> {
     objects(client, from)
-        .filter(|object| std::future::ready(!matches!(object, Ok(object) if object.key.ends_with('/'))))
+        .filter(|object| std::future::ready(!object.as_ref().is_ok_and(is_folder_marker)))
         .map(move |object| plan(S3Address::new(&from.bucket, &object?.key)))
         .boxed()
 }
@@ -251,13 +274,14 @@ pub(super) fn folder_of(to: &S3Address) -> String {
     if to.is_folder() { to.key.clone() } else { format!("{}/", to.key) }
 }
 
-/// Returns a key without the folder that it is copied from. `a/b` and `a/b/` both name the folder of `a/b/c`.
-fn relative<'a>(key: &'a str, prefix: &str) -> &'a str {
-    let folder = match key.strip_prefix(prefix) {
-        Some(rest) if rest.starts_with('/') && !prefix.is_empty() => return &rest[1..],
-        _ => prefix.rfind('/').map_or(0, |slash| slash + 1),
-    };
-    key.get(folder..).unwrap_or(key)
+/// Returns whether an object only stands for a folder. One with content must not be skipped silently.
+fn is_folder_marker(object: &ObjectEntry) -> bool {
+    object.key.ends_with('/') && object.size_bytes == 0
+}
+
+/// Returns a key without the folder that it is copied from.
+fn relative<'a>(key: &'a str, folder: &str) -> &'a str {
+    key.strip_prefix(folder).unwrap_or(key)
 }
 
 fn last_name(key: &str) -> &str {
@@ -270,13 +294,7 @@ mod tests {
 
     #[test]
     fn names_are_relative_to_what_was_named() {
-        for (key, prefix, name) in [
-            ("a/b/c", "", "a/b/c"),
-            ("a/b/c", "a/b", "c"),
-            ("a/b/c", "a/b/", "c"),
-            ("a/bc/d", "a/b", "bc/d"),
-            ("/a", "", "/a"),
-        ] {
+        for (key, prefix, name) in [("a/b/c", "", "a/b/c"), ("a/b/c", "a/b/", "c"), ("/a", "", "/a")] {
             assert_eq!(relative(key, prefix), name, "{key} {prefix}");
         }
     }

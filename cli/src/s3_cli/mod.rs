@@ -32,6 +32,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use clap::Args;
+use futures_util::TryStreamExt;
 use s3_client::{Config, Credentials, Endpoint, ListRequest, S3Client, Secure, Versioning};
 
 use self::address::{Address, S3Address};
@@ -72,7 +73,8 @@ Examples:
 const RM_EXAMPLES: &str = "\
 Examples:
   ferrozone rm s3://photos/cat.jpg
-  ferrozone rm -r s3://photos/2025/         # the slash matters: without it, 2025-old/x goes too
+  ferrozone rm -r s3://photos/2025          # the folder 2025/, but not 2025-old/ or 2025.zip
+  ferrozone rm -r s3://photos --dry-run     # only say what would be deleted
   ferrozone rm s3://photos/cat.jpg --version-id ID
 
 In a bucket with versioning, deleted objects can come back: see \"ferrozone sh key undelete --help\".";
@@ -218,11 +220,14 @@ pub(crate) struct CatArgs {
 #[derive(Debug, Args)]
 #[command(after_help = RM_EXAMPLES)]
 pub(crate) struct RmArgs {
-    /// s3://BUCKET/KEY
+    /// s3://BUCKET/KEY, or with --recursive s3://BUCKET or s3://BUCKET/FOLDER
     object: S3Address,
-    /// Delete every object whose key begins with this.
+    /// Delete everything below a folder.
     #[arg(short, long)]
     recursive: bool,
+    /// Only say what would be deleted.
+    #[arg(long)]
+    dry_run: bool,
     /// Delete only this version of the object, for good.
     #[arg(long, value_name = "ID", conflicts_with = "recursive")]
     version_id: Option<String>,
@@ -298,14 +303,32 @@ pub(crate) async fn cat(args: CatArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Deletes one object, or all below an address.
+/// Deletes one object, or all below a folder.
 pub(crate) async fn rm(args: RmArgs) -> anyhow::Result<ExitCode> {
     let client = args.server.client()?;
     if args.recursive {
-        let is_whole = delete_all(&client, &args.object).await?;
+        let folder = S3Address::new(&args.object.bucket, &copy::folder_of(&args.object));
+        if copy::is_missing(&client, &folder).await? {
+            eprintln!("ferrozone: nothing was deleted, because there is no folder {folder}");
+            return Ok(ExitCode::SUCCESS);
+        }
+        if args.dry_run {
+            let mut objects = copy::objects(&client, &folder);
+            while let Some(object) = objects.try_next().await? {
+                write_out(format!("would delete {}\n", shown(&folder.bucket, &object.key, None)).as_bytes())?;
+            }
+            return Ok(ExitCode::SUCCESS);
+        }
+        let is_whole = delete_all(&client, &folder).await?;
         return Ok(if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
+
     args.object.object()?;
+    if args.dry_run {
+        let object = shown(&args.object.bucket, &args.object.key, args.version_id.as_deref());
+        print(&format!("would delete {object}\n"))?;
+        return Ok(ExitCode::SUCCESS);
+    }
     if args.version_id.is_some() {
         let version = (args.object.key.as_str(), args.version_id.as_deref());
         let is_deleted = delete(&client, &args.object.bucket, &[version]).await?;
@@ -372,10 +395,6 @@ async fn delete_all_versions(client: &S3Client, bucket: &str) -> anyhow::Result<
 
 /// Deletes objects, or the versions that are named, and reports each. Returns false if some remain.
 async fn delete(client: &S3Client, bucket: &str, objects: &[(&str, Option<&str>)]) -> anyhow::Result<bool> {
-    let shown = |key: &str, version_id: Option<&str>| {
-        let version = version_id.map(|id| format!(" version {}", printable(id))).unwrap_or_default();
-        format!("{}{version}", S3Address::new(bucket, key))
-    };
     let failures = client.delete_objects(bucket, objects).await?;
     let is_deleted = |(key, version_id): &&(&str, Option<&str>)| {
         !failures.iter().any(|failure| {
@@ -385,14 +404,20 @@ async fn delete(client: &S3Client, bucket: &str, objects: &[(&str, Option<&str>)
     let text: String = objects
         .iter()
         .filter(is_deleted)
-        .map(|(key, version_id)| format!("deleted {}\n", shown(key, *version_id)))
+        .map(|(key, version_id)| format!("deleted {}\n", shown(bucket, key, *version_id)))
         .collect();
     print(&text)?;
     for failure in &failures {
-        let object = shown(&failure.key, failure.version_id.as_deref());
+        let object = shown(bucket, &failure.key, failure.version_id.as_deref());
         eprintln!("ferrozone: {object} remains: {} ({})", failure.message, failure.code);
     }
     Ok(failures.is_empty())
+}
+
+/// Returns the printable address of an object or of one of its versions.
+fn shown(bucket: &str, key: &str, version_id: Option<&str>) -> String {
+    let version = version_id.map(|id| format!(" version {}", printable(id))).unwrap_or_default();
+    format!("{}{version}", S3Address::new(bucket, key))
 }
 
 /// Turns the server's `2026-12-17T20:31:05.000Z` into `2026-12-17 20:31:05`.

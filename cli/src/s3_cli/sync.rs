@@ -2,7 +2,7 @@
 //!
 //! Two files or objects are the same if their size is, and if their times show that neither has changed since the last
 //! copy. If the times leave doubt, the content is compared by a checksum, so a file is never skipped because its time
-//! is old, and never sent again because only its time is new.
+//! is old, and never sent again because only its time is new. If the server has no checksum, the file is copied.
 //!
 //! Deletions come last, after a second comparison, and only if everything could be copied. Otherwise a file that was
 //! renamed could be gone in its old place before it has arrived in the new one.
@@ -11,7 +11,6 @@
 
 use std::cell::RefCell;
 use std::fs::File;
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -21,12 +20,13 @@ use futures_util::stream::{self, Stream, StreamExt};
 use glob::Pattern;
 use s3_client::ObjectEntry;
 use serde::Serialize;
+use sha2::{Digest, Sha256};
 
 use super::address::{Address, S3Address, path_below};
 use super::compare::{Content, Item, Listed, Listing, Pair, Pairs, files, keys, stored_s, times_agree};
 use super::copy::folder_of;
 use super::steps::{self, Step, each, shown};
-use super::transfer::{Transfers, has_content, time_of};
+use super::transfer::{Transfers, fetch, has_content, time_of};
 use super::{ServerArgs, parse_address, print};
 use crate::show::size;
 
@@ -38,7 +38,8 @@ Examples:
   ferrozone sync site s3://www --exclude '*.tmp' --exclude 'drafts/*'
 
 A file is copied if the target lacks it or has other content. Content is compared by size and time, and by a checksum if
-the times leave doubt. An interrupted run continues when the same command is given again.";
+the times leave doubt. Without a checksum the file is copied. Tags, metadata and older versions are not compared, as they
+are by \"ferrozone mirror\". An interrupted run continues when the same command is given again.";
 
 const NO_S3: &str = "neither side is an address of S3 (s3://BUCKET/FOLDER)";
 
@@ -173,10 +174,11 @@ impl Sync<'_> {
     /// Lists what is in one of the two places and is not excluded.
     fn listing<'b>(&'b self, place: &'b Place) -> anyhow::Result<Listing<'b>> {
         let both_keys = matches!((&self.source, &self.target), (Place::Keys(_), Place::Keys(_)));
+        let is_source = std::ptr::eq(place, &self.source);
         let listing = match place {
-            Place::Keys(place) => keys(&self.transfers.client, place, both_keys),
+            Place::Keys(place) => keys(&self.transfers.client, place, both_keys, is_source),
             // A new folder is made with its first file.
-            Place::Folder(folder) if std::ptr::eq(place, &self.target) && !folder.exists() => {
+            Place::Folder(folder) if !is_source && !folder.exists() => {
                 return Ok(stream::empty().boxed());
             }
             Place::Folder(folder) => files(folder)?,
@@ -253,8 +255,11 @@ impl Sync<'_> {
             (Content::Object(address, object), Content::File(path, file)) => {
                 (path, file, address, object, false)
             }
-            (Content::Object(_, source), Content::Object(_, target)) => {
-                return Ok(is_same_object(source, target));
+            (Content::Object(from, source), Content::Object(to, target)) => {
+                return match is_same_by_listing(source, target) {
+                    Some(is_same) => Ok(is_same),
+                    None => self.is_same_object(from, to).await,
+                };
             }
             (Content::File(..), Content::File(..)) => bail!(NO_S3),
         };
@@ -267,14 +272,8 @@ impl Sync<'_> {
             Err(error) if error.s3().is_some() => None,
             Err(error) => return Err(error.into()),
         };
-        let Some(check) = check else {
-            // Without a checksum, only what is newer than the target is taken for changed, as by the aws cli.
-            let is_newer = stored_s(object).is_none_or(|stored_s| match is_upload {
-                true => file.mtime() > stored_s,
-                false => file.mtime() < stored_s,
-            });
-            return Ok(!is_newer && !self.args.checksum);
-        };
+        // After the copy the times agree, so the next run has no doubt.
+        let Some(check) = check else { return Ok(false) };
         let is_same = has_content(path, check).await?;
         if is_same
             && !is_upload
@@ -285,6 +284,30 @@ impl Sync<'_> {
             let _ = File::open(path).and_then(|file| file.set_modified(time.into()));
         }
         Ok(is_same)
+    }
+
+    /// Compares two objects by their stored checksums, or else by reading both.
+    async fn is_same_object(&self, from: &S3Address, to: &S3Address) -> anyhow::Result<bool> {
+        let client = &self.transfers.client;
+        let (source, target) = tokio::try_join!(
+            client.head_object(&from.bucket, &from.key),
+            client.head_object(&to.bucket, &to.key)
+        )?;
+        let checks = source.content_check().zip(target.content_check());
+        if let Some(is_same) = checks.and_then(|(source, target)| source.matches(&target)) {
+            return Ok(is_same);
+        }
+
+        let hash = async |object| {
+            let mut hash = Sha256::new();
+            let update = |bytes: &[u8]| {
+                hash.update(bytes);
+                Ok(())
+            };
+            fetch(client, object, update).await?;
+            anyhow::Ok(hash.finalize())
+        };
+        Ok(hash(from).await? == hash(to).await?)
     }
 
     /// Deletes what only the target has. Returns the line that reports it.
@@ -327,11 +350,13 @@ impl Report {
     }
 }
 
-/// Returns whether two objects of the same size have the same content. The entity tag of an object that was sent in
-/// parts depends on their number, so then the time decides.
-fn is_same_object(source: &ObjectEntry, target: &ObjectEntry) -> bool {
+/// Returns whether an object needs no copy onto another one of the same size, or `None` if the listing cannot tell. The
+/// copy of an object that was sent in parts may have another entity tag.
+fn is_same_by_listing(source: &ObjectEntry, target: &ObjectEntry) -> Option<bool> {
     let has_parts = source.etag.contains('-') || target.etag.contains('-');
-    source.etag == target.etag || (has_parts && stored_s(source) <= stored_s(target))
+    let may_be_copy = has_parts && stored_s(source) <= stored_s(target);
+    let is_same = source.etag == target.etag;
+    (is_same || !may_be_copy).then_some(is_same)
 }
 
 #[cfg(test)]
@@ -339,16 +364,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_compared_by_tags_and_then_by_time() {
+    fn a_time_never_proves_that_objects_are_the_same() {
         let object = |etag: &str, second: u32| ObjectEntry {
             key: String::new(),
             size_bytes: 1,
             etag: etag.to_owned(),
             last_modified: format!("2026-01-01T00:00:{second:02}.000Z"),
         };
-        assert!(is_same_object(&object("a", 2), &object("a", 1)));
-        assert!(!is_same_object(&object("a", 1), &object("b", 2)));
-        assert!(is_same_object(&object("a-2", 1), &object("b", 1)));
-        assert!(!is_same_object(&object("a-2", 2), &object("b", 1)));
+        assert_eq!(is_same_by_listing(&object("a", 2), &object("a", 1)), Some(true));
+        assert_eq!(is_same_by_listing(&object("a", 1), &object("b", 2)), Some(false));
+        assert_eq!(is_same_by_listing(&object("a-2", 1), &object("b", 1)), None);
+        assert_eq!(is_same_by_listing(&object("a-2", 2), &object("b", 1)), Some(false));
     }
 }

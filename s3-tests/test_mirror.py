@@ -1,5 +1,6 @@
 """`ferrozone mirror` brings buckets over from another server, whatever interrupts it."""
 
+import datetime
 import json
 import os
 import subprocess
@@ -187,3 +188,120 @@ def test_another_clients_upload_is_left_alone(mirror, source, s3, bucket):
 def test_a_source_that_cannot_be_used(run, old):
     assert "keys for the source are missing" in run("mirror", "--source-endpoint", old.endpoint, "s3://", code=1)
     assert "no profile" in run("mirror", "--source-profile", "none", "s3://", code=1)
+
+
+def reasons(report):
+    """Returns why each key differs. The bucket itself has the empty key."""
+    assert report["different"] == len(report["differences"])
+    return {found["source"].removeprefix("s3://").partition("/")[2]: found["reason"] for found in report["differences"]}
+
+
+def test_encryption_is_kept(mirror, source, s3):
+    bucket = fresh_name()
+    source.create_bucket(Bucket=bucket)
+    source.put_object(Bucket=bucket, Key="plain", Body=b"x")
+    source.put_object(Bucket=bucket, Key="whole", Body=b"secret", ServerSideEncryption="AES256")
+    where = dict(Bucket=bucket, Key="parts")
+    where["UploadId"] = source.create_multipart_upload(**where, ServerSideEncryption="AES256")["UploadId"]
+    part = {"PartNumber": 1, "ETag": source.upload_part(**where, PartNumber=1, Body=b"secret")["ETag"]}
+    source.complete_multipart_upload(**where, MultipartUpload={"Parts": [part]})
+
+    mirror(f"s3://{bucket}")
+    found = {key: s3.head_object(Bucket=bucket, Key=key).get("ServerSideEncryption") for key in keys_of(s3, bucket)}
+    assert found == {"plain": None, "whole": "AES256", "parts": "AES256"}
+    assert body_of(s3, bucket, "whole") == body_of(s3, bucket, "parts") == b"secret"
+
+    # A copy in plain text has the same entity tag.
+    s3.put_object(Bucket=bucket, Key="whole", Body=b"secret")
+    assert reasons(mirror(f"s3://{bucket}", code=1)) == {"whole": "the target lacks the encryption (AES256)"}
+
+    rules = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]}
+    source.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=rules)
+    other = fresh_name()
+    mirror(f"s3://{bucket}", f"s3://{other}")
+    assert s3.put_object(Bucket=other, Key="later", Body=b"x")["ServerSideEncryption"] == "AES256"
+
+
+def test_nothing_is_copied_without_its_key(mirror, run, old, server, source, s3):
+    bucket, key = fresh_name(), fresh_name()
+    source.create_bucket(Bucket=bucket)
+    run("admin", *old.operated_by(), "encryption-key", "create", key)
+    source.put_object(Bucket=bucket, Key="kms", Body=b"x", ServerSideEncryption="aws:kms", SSEKMSKeyId=key)
+    source.put_object(Bucket=bucket, Key="own", Body=b"x", SSECustomerAlgorithm="AES256", SSECustomerKey="k" * 32)
+    left = reasons(mirror(f"s3://{bucket}", code=1))
+    assert keys_of(s3, bucket) == [] and "missing" in left["kms"] and "SSE-C" in left["own"]
+
+    run("admin", *server.operated_by(), "encryption-key", "create", key)
+    assert list(reasons(mirror(f"s3://{bucket}", code=1))) == ["own"]
+    assert s3.head_object(Bucket=bucket, Key="kms")["SSEKMSKeyId"] == key
+
+
+def test_locks_that_were_left_are_named(mirror, source, s3):
+    bucket = fresh_name()
+    source.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=True)
+    until = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(days=2)
+    source.put_object(Bucket=bucket, Key="kept", Body=b"x", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=until)
+    source.put_object(Bucket=bucket, Key="held", Body=b"x", ObjectLockLegalHoldStatus="ON")
+    source.put_object(Bucket=bucket, Key="free", Body=b"x")
+    for words in (["--dry-run"], [], []):
+        left = reasons(mirror(*words, f"s3://{bucket}", code=1))
+        assert sorted(left) == ["", "held", "kept"]
+        assert "object lock" in left[""] and "legal hold" in left["held"] and "GOVERNANCE retention" in left["kept"]
+    mirror("--ignore", "locks", f"s3://{bucket}")
+
+    s3.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+    s3.put_object_legal_hold(Bucket=bucket, Key="held", LegalHold={"Status": "ON"})
+    for end, code in [(until - datetime.timedelta(days=1), 1), (until, 0)]:
+        s3.put_object_retention(Bucket=bucket, Key="kept", Retention={"Mode": "GOVERNANCE", "RetainUntilDate": end})
+        mirror(f"s3://{bucket}", code=code)
+
+
+def test_changed_tags_are_named(mirror, command, source):
+    bucket = fresh_name()
+    source.create_bucket(Bucket=bucket)
+    set_versioning(source, bucket, "Enabled")
+    ids = [source.put_object(Bucket=bucket, Key=key, Body=b"x", Tagging="a=1")["VersionId"] for key in ("k", "k", "bare")]
+    mirror(f"s3://{bucket}")
+
+    source.put_object_tagging(Bucket=bucket, Key="k", VersionId=ids[0], Tagging={"TagSet": [{"Key": "a", "Value": "2"}]})
+    source.delete_object_tagging(Bucket=bucket, Key="bare")
+    assert reasons(mirror(f"s3://{bucket}", code=1)) == {"k": f"version {ids[0]}: the tags differ", "bare": "the tags differ"}
+    text = subprocess.run(**command(f"s3://{bucket}"), capture_output=True, text=True).stdout
+    assert text.count("DIFFERENT") == 2 and text.endswith("2 different\n")
+
+
+def test_all_else_that_was_left_is_named(mirror, source, s3):
+    bucket = fresh_name()
+    source.create_bucket(Bucket=bucket, ObjectOwnership="ObjectWriter")
+    source.delete_public_access_block(Bucket=bucket)
+    source.put_object(Bucket=bucket, Key="described", Body=b"x", Metadata={"a": "1"})
+    source.put_object(Bucket=bucket, Key="public", Body=b"x", ACL="public-read")
+    source.put_object(Bucket=bucket, Key="cold", Body=b"x", StorageClass="STANDARD_IA")
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": f"arn:aws:s3:::{bucket}/*"}
+    policy = {"Version": "2012-10-17", "Statement": [deny]}
+    source.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy))
+    source.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]})
+    left = reasons(mirror(f"s3://{bucket}", code=1))
+    assert sorted(left) == ["", "cold", "public"]
+    assert "policy" in left[""] and "CORS" in left[""] and "ACL" in left["public"] and "STANDARD_IA" in left["cold"]
+
+    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy, indent=2))
+    source.put_object(Bucket=bucket, Key="described", Body=b"x", Metadata={"a": "2"})
+    left = reasons(mirror(f"s3://{bucket}", code=1))
+    assert "policy" not in left[""] and left["described"] == "the metadata differs"
+    mirror("--ignore", "settings,acls,metadata,storage-class", f"s3://{bucket}")
+
+
+def test_what_cannot_be_read_is_not_called_equal(mirror, source):
+    bucket = fresh_name()
+    assert "NoSuchBucket" in reasons(mirror(f"s3://{bucket}", code=1))[""]
+
+    source.create_bucket(Bucket=bucket)
+    source.put_object(Bucket=bucket, Key="p/k", Body=b"x")
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObjectTagging", "Resource": f"arn:aws:s3:::{bucket}/*"}
+    source.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [deny]}))
+    assert "could not be compared" in reasons(mirror(f"s3://{bucket}/p", code=1))["p/k"]
+
+
+def test_the_help_says_whose_buckets_are_meant(run):
+    assert b"only the caller's own buckets" in run("mirror", "--help")

@@ -10,7 +10,7 @@
 //! * `endpoint`, `encode`, `sign`: addresses, encoded names, signatures;
 //! * `pool`, `secure`, `body`: connections and responses, TLS, request bodies;
 //! * `content`: checks content against stored checksums;
-//! * `xml`, `error`: documents and errors.
+//! * `xml`, `document`, `error`: documents and errors.
 //!
 //! Invariants:
 //! * A connection returns to the pool only after its response was read to the end.
@@ -23,6 +23,7 @@ mod body;
 mod bucket;
 mod client;
 mod content;
+mod document;
 mod encode;
 mod endpoint;
 mod error;
@@ -39,6 +40,7 @@ pub use body::Payload;
 pub use bucket::BucketEntry;
 pub use client::{Config, PayloadMode, S3Client};
 pub use content::ContentCheck;
+pub use document::Element;
 pub use endpoint::Endpoint;
 pub use error::{Error, S3Error};
 pub use list::{ListPage, ListPages, ListRequest, ObjectEntry};

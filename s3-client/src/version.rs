@@ -170,7 +170,7 @@ impl S3Client {
 
 impl VersionEntry {
     /// Returns the query that names the version.
-    fn query(&self) -> Vec<(&str, &str)> {
+    pub(crate) fn query(&self) -> Vec<(&str, &str)> {
         let named = (!self.version_id.is_empty()).then_some(("versionId", self.version_id.as_str()));
         named.into_iter().collect()
     }

@@ -125,7 +125,7 @@ pub(super) async fn each<T>(
 }
 
 /// Returns whether everything after this error would fail too.
-fn is_hopeless(error: &anyhow::Error) -> bool {
+pub(super) fn is_hopeless(error: &anyhow::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     error.chain().any(|cause| {
         let is_disk = cause

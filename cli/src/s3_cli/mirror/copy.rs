@@ -1,4 +1,4 @@
-//! Copies one version from server to server, with its metadata and tags.
+//! Copies one version from server to server, with its metadata, tags and encryption.
 //!
 //! The bytes pass through this machine in a stream, so memory does not grow with the size of objects. An object that was
 //! sent in parts is sent in the same parts. So the copy gets the same entity tag, which proves that the content is the same.
@@ -30,6 +30,9 @@ const PARTS_AT_ONCE: usize = 4;
 /// Maximum length of an object's own metadata in S3, in bytes.
 const METADATA_BYTES_MAX: usize = 2048;
 const METADATA: &str = "x-amz-meta-";
+/// The headers that name the method of encryption and its key.
+pub(super) const ENCRYPTION: &str = "x-amz-server-side-encryption";
+pub(super) const KMS_KEY: &str = "x-amz-server-side-encryption-aws-kms-key-id";
 
 /// Headers of an object that its copy gets too, besides the metadata.
 const KEPT: [HeaderName; 7] = [
@@ -76,7 +79,8 @@ impl Copier<'_> {
             return Ok(None);
         }
         let parts = version.etag.trim_matches('"').split_once('-').and_then(|(_, parts)| parts.parse().ok());
-        let first = self.source.get_listed(self.bucket, version, parts.map(|_: u16| 1)).await?;
+        let first =
+            self.source.get_listed(self.bucket, version, parts.map(|_: u16| 1)).await.map_err(unreadable)?;
         let headers = self.headers(version, &first).await?;
         // Some servers cannot return single parts, and send the whole object.
         let has_parts = |parts: &u16| {
@@ -157,10 +161,9 @@ impl Copier<'_> {
         Ok(self.target.complete_multipart_upload_with(bucket, key, &id, &sent, condition).await?)
     }
 
-    /// Returns the headers that describe the copy: those of the object, its tags, and where it is from.
+    /// Returns the headers that describe the copy: those of the object, its encryption and tags, and where it is from.
     async fn headers(&self, version: &VersionEntry, object: &GetObject) -> anyhow::Result<HeaderMap> {
         let found = &object.head.headers;
-        let is_kept = |name: &HeaderName| KEPT.contains(name) || name.as_str().starts_with(METADATA);
         let mut headers: HeaderMap = found
             .iter()
             .filter(|(name, _)| is_kept(name))
@@ -178,6 +181,15 @@ impl Copier<'_> {
                 headers.remove(name);
             }
         }
+
+        // A target that lacks the method or the key refuses the copy, so nothing is stored as plain text.
+        if let Some(method) = found.get(ENCRYPTION) {
+            headers.insert(ENCRYPTION, method.clone());
+        }
+        if let Some(key) = found.get(KMS_KEY) {
+            headers.insert(KMS_KEY, HeaderValue::from_str(key_name(key.to_str()?))?);
+        }
+
         if found.contains_key("x-amz-tagging-count") {
             let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
             let tags = self.source.version_tags(self.bucket, version).await?;
@@ -189,10 +201,32 @@ impl Copier<'_> {
     }
 }
 
+/// Returns whether a copy gets this header of its source unchanged.
+pub(super) fn is_kept(name: &HeaderName) -> bool {
+    KEPT.contains(name) || name.as_str().starts_with(METADATA)
+}
+
+/// Returns the name of a key for SSE-KMS. MinIO writes `arn:aws:kms:NAME`, and AWS `arn:aws:kms:REGION:ACCOUNT:key/NAME`.
+pub(super) fn key_name(id: &str) -> &str {
+    let Some(rest) = id.strip_prefix("arn:aws:kms:") else { return id };
+    rest.split_once(":key/").map_or(rest, |(_, name)| name)
+}
+
+/// Explains why the source did not return a version.
+pub(super) fn unreadable(error: s3_client::Error) -> anyhow::Error {
+    let context = match error.s3().is_some_and(|error| error.status == http::StatusCode::BAD_REQUEST) {
+        true => {
+            "read the source (objects with SSE-C encryption cannot be mirrored, because only their client has the key)"
+        }
+        false => "read the source",
+    };
+    anyhow::Error::new(error).context(context)
+}
+
 /// Returns whether the entity tag depends on a key, and so says nothing about the content.
 fn is_encrypted(headers: &HeaderMap) -> bool {
     let is_kms = |value: &HeaderValue| value.as_bytes().starts_with(b"aws:kms");
-    headers.get("x-amz-server-side-encryption").is_some_and(is_kms)
+    headers.get(ENCRYPTION).is_some_and(is_kms)
         || headers.contains_key("x-amz-server-side-encryption-customer-algorithm")
 }
 
@@ -207,4 +241,16 @@ async fn payload(object: GetObject) -> anyhow::Result<Payload> {
         Ok(piece.map(|piece| (piece, object)))
     });
     Ok(Payload::stream(length, pieces))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_has_the_same_name_on_every_server() {
+        for id in ["reports", "arn:aws:kms:reports", "arn:aws:kms:eu-west-1:123456789012:key/reports"] {
+            assert_eq!(key_name(id), "reports");
+        }
+    }
 }

@@ -85,6 +85,25 @@ pub(super) fn plan(source: &[VersionEntry], target: &[Stored]) -> Plan {
     Plan { done, difference: if is_covered { Some(GONE) } else { difference } }
 }
 
+/// Returns each version with its copy if it has one, the newest first.
+pub(super) fn copies<'a>(
+    source: &'a [VersionEntry],
+    mut target: &'a [Stored],
+) -> Vec<(&'a VersionEntry, Option<&'a Stored>)> {
+    let mut pairs = Vec::new();
+    for version in source.iter().rev() {
+        // Versions with equal content are told apart by their origin. The newest one is compared with what readers get.
+        let is_named = |stored: &Stored| {
+            stored.is_copy_of(version) && stored.headers.get(SOURCE_ID).is_some_and(|id| id == id_of(version))
+        };
+        let named = target.iter().rposition(is_named).filter(|_| !pairs.is_empty());
+        let index = named.or_else(|| target.iter().rposition(|stored| stored.is_copy_of(version)));
+        pairs.push((version, index.map(|index| &target[index])));
+        target = &target[..index.unwrap_or(target.len())];
+    }
+    pairs
+}
+
 /// The keys below a place with their versions, in the order of keys.
 pub(super) struct Histories<'a> {
     place: &'a S3Address,

@@ -1,15 +1,18 @@
-//! `ferrozone mirror`: brings buckets over from another S3 server, with versions, delete markers, metadata and tags.
+//! `ferrozone mirror`: brings buckets over from another S3 server, with versions, delete markers, metadata, tags and
+//! encryption.
 //!
 //! Each bucket is gone through twice: first what is missing is copied, then both servers are listed again and compared. The
 //! target itself says how far an earlier run came, so there is no other state, and a killed run is continued by the same
 //! command. Several keys are copied at once, but the versions of one key in their order.
 //!
-//! Code map: `history` compares the versions of a key; `copy` copies one; `source` finds the other server.
+//! Code map: `history` compares the versions of a key; `properties` compares what a listing does not show; `copy` copies
+//! a version; `source` finds the other server.
 //!
-//! Not here: settings of buckets, such as policies; object lock; ACLs.
+//! Invariant: whatever is not copied or cannot be compared counts as a difference, unless the user chose to ignore it.
 
 mod copy;
 mod history;
+mod properties;
 mod source;
 
 use std::cell::RefCell;
@@ -24,47 +27,56 @@ use s3_client::{Error, S3Client, VersionEntry, Versioning};
 use serde::Serialize;
 
 use self::copy::Copier;
-use self::history::{Histories, History, Pairs, Plan, Stored, plan};
+use self::history::{Histories, History, Pairs, Plan, Stored, copies, id_of, plan};
+use self::properties::{Bucket, Comparison, Property};
 use self::source::SourceArgs;
 use super::address::S3Address;
 use super::copy::folder_of;
-use super::steps::{self, each};
+use super::steps::{self, each, is_hopeless};
 use super::transfer::Transfers;
 use super::{ServerArgs, print};
-use crate::show::{count, size};
+use crate::show::{count, printable, size};
 
 /// Maximum number of times that a key is looked at again because a copy failed.
 const LOOKS_MAX: u32 = 3;
-/// Maximum number of differences that a report names. It counts all.
+/// Maximum number of differences in a JSON report. The others are named on standard error.
 const DIFFERENCES_MAX: usize = 1000;
 
 const EXAMPLES: &str = "\
 Examples:
   export SOURCE_ACCESS_KEY_ID=... SOURCE_SECRET_ACCESS_KEY=...
-  ferrozone mirror --source-endpoint https://minio.example.com s3://                    # all buckets
+  ferrozone mirror --source-endpoint https://minio.example.com s3://                    # all your buckets
   ferrozone mirror --source-endpoint http://ozone:9878 s3://photos s3://pictures        # one, under another name
   ferrozone mirror --source-profile old s3://photos/2026/ --dry-run                     # keys and URL from ~/.aws
 
-Versions and delete markers are copied in their order, with metadata and tags. S3 cannot set the id and time of a version,
-so the copy has them as metadata, such as source-last-modified. Nothing is deleted from the target, and what
-others wrote there is not covered. An interrupted run continues when the same command is given again. Run it once more
-when clients have stopped to write to the old server.
+s3:// means only the caller's own buckets, as the source lists them. Name the buckets of other users one by one, or run
+the command with their keys.
 
-Policies and other settings of buckets, ACLs and object locks are not copied.
+Versions and delete markers are copied in their order, with metadata, tags and encryption. For SSE-KMS the target needs a
+key of the same name. S3 cannot set the id and time of a version, so the copy has them as metadata, such as
+source-last-modified. Nothing is deleted from the target, and what others wrote there is not covered. An interrupted run
+continues when the same command is given again. Run it once more when clients have stopped to write to the old server.
 
-Exit codes: 0 the target has all that the source has; 1 it does not, and the report says what differs.";
+These are not copied, and the report names each: object locks, ACLs, storage classes, policies and other settings of
+buckets, objects with SSE-C, and tags or metadata that changed after the copy. Set them in the target, or use --ignore.
+
+Exit codes: 0 the target has all that the source has; 1 it does not, and the report says what differs. A dry run exits
+with 1 if it finds something that a real run would leave.";
 
 /// Arguments of `ferrozone mirror`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct MirrorArgs {
-    /// s3:// for all buckets, s3://BUCKET or s3://BUCKET/FOLDER
+    /// s3:// for all your own buckets, s3://BUCKET or s3://BUCKET/FOLDER
     source: Place,
     /// s3:// or s3://BUCKET or s3://BUCKET/FOLDER [default: as the source]. Missing buckets are made.
     target: Option<Place>,
     /// Only say what would be copied.
     #[arg(long)]
     dry_run: bool,
+    /// Do not compare these, and do not count them as differences. "settings" are those of buckets.
+    #[arg(long, value_name = "WHAT", value_delimiter = ',')]
+    ignore: Vec<Property>,
     /// Print only a report, as JSON.
     #[arg(long)]
     json: bool,
@@ -104,11 +116,11 @@ struct Report {
     /// Versions and delete markers.
     copied: u64,
     copied_bytes: u64,
-    /// Keys that were equal from the beginning.
+    /// Keys that needed no copy.
     unchanged: u64,
     /// Keys that only the target has.
     only_in_target: u64,
-    /// Keys that differ at the end.
+    /// Keys and buckets that differ at the end, or could not be compared.
     different: u64,
     differences: Vec<Difference>,
 }
@@ -130,6 +142,7 @@ struct Mirror<'a> {
     knows_versions: (bool, bool),
     is_absent: bool,
     is_json: bool,
+    comparison: Comparison<'a>,
     report: &'a RefCell<Report>,
 }
 
@@ -147,7 +160,6 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
             }
             _ => bail!("s3:// names all buckets, so it can only be copied to s3://"),
         };
-        let mut code = ExitCode::SUCCESS;
         for (from, to) in &places {
             let mirrored = mirror(&args, &region, &source, transfers, from, to, &report).await;
             if let Err(error) = mirrored.with_context(|| format!("mirror {from}")) {
@@ -156,13 +168,14 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
                     return Err(error);
                 }
                 transfers.bar.suspend(|| eprintln!("ferrozone: {error:#}"));
-                code = ExitCode::FAILURE;
+                let line = report.borrow_mut().add_difference(from, to, &[format!("{error:#}")], args.json);
+                transfers.bar.suspend(|| print(&line))?;
             }
         }
         let report = report.borrow();
         let text = if args.json { serde_json::to_string(&*report)? + "\n" } else { report.text() };
         transfers.bar.suspend(|| print(&text))?;
-        Ok(if report.different > 0 && !args.dry_run { ExitCode::FAILURE } else { code })
+        Ok(if report.different > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS })
     })
     .await
 }
@@ -185,29 +198,48 @@ async fn mirror(
     };
     let is_versioned = kept != Versioning::Unversioned;
     let must_keep = is_versioned && present != Some(Versioning::Enabled);
+    let source_bucket = Bucket { client: source, name: &from.bucket };
+    let target_bucket = Bucket { client: target, name: &to.bucket };
+    let mut differences = Vec::new();
+
     if !args.dry_run {
         if present.is_none() {
             target.create_bucket(&to.bucket, Some(region)).await.with_context(|| format!("make {to}"))?;
+            // If the setting cannot be read, the comparison of the buckets says so.
+            if let Ok(Some(document)) = source_bucket.default_encryption().await
+                && let Err(error) = target.put_document(&to.bucket, "", &[("encryption", "")], document).await
+            {
+                differences.push(format!("the target refused the default encryption: {error}"));
+            }
         }
         if must_keep {
             target.set_versioning(&to.bucket, true).await.context("enable versioning")?;
         }
     }
+
     let knows_versions =
         (is_versioned, must_keep || present.is_some_and(|kept| kept != Versioning::Unversioned));
     let (is_absent, is_json) = (present.is_none() && args.dry_run, args.json);
-    let mirror = Mirror { transfers, source, from, to, knows_versions, is_absent, is_json, report };
+    let comparison = Comparison::new(source_bucket, target_bucket, &args.ignore).await;
+    let mirror =
+        Mirror { transfers, source, from, to, knows_versions, is_absent, is_json, comparison, report };
     let bar = &transfers.bar;
+
+    // What fails in the first pass is found to be missing in the second.
     each(mirror.pairs(), bar, async |pair| mirror.settle(pair).await).await?;
-    if !args.dry_run {
-        let failed = each(mirror.pairs(), bar, async |pair| mirror.verify(pair).await).await?;
-        if failed > 0 {
-            bail!("the comparison was not completed");
-        }
-        if kept == Versioning::Suspended {
-            target.set_versioning(&to.bucket, false).await.context("suspend versioning")?;
-        }
+    if each(mirror.pairs(), bar, async |pair| mirror.verify(pair).await).await? > 0 {
+        bail!("the comparison was not completed");
     }
+    if kept == Versioning::Suspended && !args.dry_run {
+        target.set_versioning(&to.bucket, false).await.context("suspend versioning")?;
+    }
+
+    // The settings of a bucket are no part of a folder in it.
+    if from.key.is_empty() {
+        differences.extend(mirror.comparison.of_bucket(is_absent).await);
+    }
+    let line = report.borrow_mut().add_difference(from, to, &differences, is_json);
+    bar.suspend(|| print(&line))?;
     report.borrow_mut().buckets += 1;
     Ok(())
 }
@@ -303,41 +335,71 @@ impl Mirror<'_> {
         report.copied_bytes += version.size_bytes;
     }
 
-    /// Records whether a key still differs.
+    /// Records whether a key still differs. Returns the line that reports it.
     async fn verify(&self, (source, target): (History, History)) -> anyhow::Result<String> {
         if source.versions.is_empty() {
             return Ok(String::new());
         }
-        let Plan { done, difference } = self.plan(&source.versions, target.versions).await?;
-        let missing = source.versions.len() - done;
-        let reason = match difference {
-            Some(difference) => difference.to_owned(),
-            None if missing > 0 => format!("{} missing in the target", count(missing as u64, "version")),
-            None => return Ok(String::new()),
-        };
-        let (from, to) = self.places(&source.name);
-        let mut report = self.report.borrow_mut();
-        report.different += 1;
-        if report.differences.len() < DIFFERENCES_MAX {
-            let (source, target) = (from.to_string(), to.to_string());
-            report.differences.push(Difference { source, target, reason });
+
+        let mut reasons = Vec::new();
+        match self.compare(&source.versions, target.versions, &mut reasons).await {
+            Ok(()) => {}
+            Err(error) if is_hopeless(&error) => return Err(error),
+            Err(error) => reasons.push(format!("could not be compared: {error:#}")),
         }
-        Ok(String::new())
+
+        let (from, to) = self.places(&source.name);
+        Ok(self.report.borrow_mut().add_difference(&from, &to, &reasons, self.is_json))
+    }
+
+    /// Adds every way in which a key differs to `reasons`. In a dry run, adds what a real run would leave.
+    async fn compare(
+        &self,
+        source: &[VersionEntry],
+        target: Vec<VersionEntry>,
+        reasons: &mut Vec<String>,
+    ) -> anyhow::Result<()> {
+        let mut target = without_headers(target);
+        self.fetch_headers(&mut target).await?;
+        let Plan { done, difference } = plan(source, &target);
+        let (present, missing) = source.split_at(done);
+        let mut pairs = copies(present, &target);
+
+        reasons.extend(difference.map(str::to_owned));
+        let to_come = if self.report.borrow().dry_run { 0 } else { missing.len() };
+        let absent = pairs.iter().filter(|(_, copy)| copy.is_none()).count() + to_come;
+        if absent > 0 {
+            reasons.push(format!("{} missing in the target", count(absent as u64, "version")));
+        }
+
+        pairs.extend(missing.iter().map(|version| (version, None)));
+        for (version, copy) in pairs.into_iter().filter(|(version, _)| !version.is_delete_marker) {
+            let found = self.comparison.of_version(version, copy).await?;
+            reasons.extend(found.into_iter().map(|reason| match source.len() {
+                1 => reason,
+                _ => format!("version {}: {reason}", id_of(version)),
+            }));
+        }
+        Ok(())
     }
 
     /// Compares the versions of a key. Asks for the headers of the target's versions only if the listing leaves doubt.
     async fn plan(&self, source: &[VersionEntry], target: Vec<VersionEntry>) -> anyhow::Result<Plan> {
-        let stored = |entry| Stored { entry, headers: HeaderMap::new() };
-        let mut target: Vec<_> = target.into_iter().map(stored).collect();
+        let mut target = without_headers(target);
         let first = plan(source, &target);
         if first.difference.is_none() {
             return Ok(first);
         }
-        for stored in target.iter_mut().filter(|stored| !stored.entry.is_delete_marker) {
-            stored.headers =
-                self.transfers.client.head_version(&self.to.bucket, &stored.entry).await?.headers;
-        }
+        self.fetch_headers(&mut target).await?;
         Ok(plan(source, &target))
+    }
+
+    async fn fetch_headers(&self, target: &mut [Stored]) -> anyhow::Result<()> {
+        for stored in target.iter_mut().filter(|stored| !stored.entry.is_delete_marker) {
+            let head = self.transfers.client.head_version(&self.to.bucket, &stored.entry).await;
+            stored.headers = head.context("read the target")?.headers;
+        }
+        Ok(())
     }
 
     /// Returns the versions that the target has of one key now.
@@ -347,6 +409,10 @@ impl Mirror<'_> {
         let first = histories.next().await?.filter(|history| history.name.is_empty());
         Ok(first.map(|history| history.versions).unwrap_or_default())
     }
+}
+
+fn without_headers(versions: Vec<VersionEntry>) -> Vec<Stored> {
+    versions.into_iter().map(|entry| Stored { entry, headers: HeaderMap::new() }).collect()
 }
 
 /// Returns whether the target may have changed although a copy failed, or because of which it did.
@@ -359,21 +425,40 @@ fn is_open(error: &anyhow::Error) -> bool {
 }
 
 impl Report {
-    fn text(&self) -> String {
-        let mut text: String = self
-            .differences
-            .iter()
-            .map(|Difference { source, target, reason }| format!("DIFFERENT {source}, {target}: {reason}\n"))
-            .collect();
-        let more = self.different - self.differences.len() as u64;
-        if more > 0 {
-            text += &format!("and {more} more\n");
+    /// Counts a key or bucket as different if there are reasons. Returns what to print now, so that any number of
+    /// differences is named without being held in memory.
+    fn add_difference(
+        &mut self,
+        from: &S3Address,
+        to: &S3Address,
+        reasons: &[String],
+        is_json: bool,
+    ) -> String {
+        if reasons.is_empty() {
+            return String::new();
         }
+        self.different += 1;
+
+        let reason = reasons.join("; ");
+        let line = format!("DIFFERENT {from}, {to}: {}\n", printable(&reason));
+        if !is_json {
+            return line;
+        }
+        match self.differences.len() < DIFFERENCES_MAX {
+            true => {
+                self.differences.push(Difference { source: from.to_string(), target: to.to_string(), reason })
+            }
+            false => eprint!("{line}"),
+        }
+        String::new()
+    }
+
+    fn text(&self) -> String {
         let Self { copied, unchanged, only_in_target, different, .. } = self;
         let (buckets, bytes) = (count(self.buckets, "bucket"), size(self.copied_bytes));
-        text += &match self.dry_run {
+        let mut text = match self.dry_run {
             true => format!(
-                "Nothing was changed: {buckets}, {copied} versions to copy ({bytes}), {unchanged} keys unchanged"
+                "Nothing was changed: {buckets}, {copied} versions to copy ({bytes}), {unchanged} keys unchanged, {different} would stay different"
             ),
             false => format!(
                 "{buckets}, {copied} versions copied ({bytes}), {unchanged} keys unchanged, {different} different"

@@ -3,9 +3,13 @@
 `ferrozone cluster init` makes the certificate authorities. Their node certificates are for 127.0.0.1.
 """
 
+import json
+import os
+import signal
 import socket
 import ssl
 import subprocess
+import types
 
 import boto3
 import botocore.client
@@ -132,4 +136,33 @@ def test_a_new_certificate_is_taken_without_a_restart_and_a_broken_one_is_not(se
     wait_until("a word in the log", lambda: "certificate" in server.log())
     assert is_trusted(server, other.ca)
     assert client_of(server, other.ca).head_object(Bucket="box", Key="after")["ContentLength"] == 1
+    server.stop()
+
+
+def test_sighup_reloads_the_certificates_of_all_ports(authorities, tmp_path, make_server):
+    one, other = authorities
+    certificate, key = tmp_path / "all.pem", tmp_path / "all.key"
+    key.touch(mode=0o600)
+
+    def install(new_certificate, new_key):
+        """Keeps the size and time of the files, so that the server cannot notice the change by itself."""
+        for file, new in [(certificate, new_certificate), (key, new_key)]:
+            file.write_bytes(new.read_bytes().ljust(4096, b"\n"))
+            os.utime(file, (1, 1))
+
+    install(one.certificate, one.key)
+    files = {"certificate": str(certificate), "key": str(key)}
+    server = make_server({"s3": files, "admin": files, "console": files}).launch()
+    wait_until("the server's addresses", (server.data / "endpoints.json").exists)
+    endpoints = json.loads((server.data / "endpoints.json").read_text())
+    ports = [types.SimpleNamespace(endpoint=endpoints[name]) for name in ("s3", "admin", "console")]
+
+    install(other.certificate, other.key)
+    server.process.send_signal(signal.SIGHUP)
+    wait_until("the new certificate", lambda: all(is_trusted(port, other.ca) for port in ports))
+
+    install(one.certificate, other.key)
+    server.process.send_signal(signal.SIGHUP)
+    wait_until("a complaint for each port", lambda: server.log().count("the former stay") >= len(ports))
+    assert all(is_trusted(port, other.ca) for port in ports)
     server.stop()

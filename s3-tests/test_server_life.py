@@ -5,6 +5,7 @@ import json
 import os
 import pathlib
 import shutil
+import signal
 import stat
 import subprocess
 
@@ -255,6 +256,17 @@ def test_a_directory_that_cannot_be_made_is_refused(make_server):
     outcome = run(server)
     assert outcome.returncode == 78, outcome
     assert "panicked" not in outcome.stderr
+
+
+def test_sighup_ends_no_role(make_server):
+    server = make_server().start()
+    nodes = getattr(server, "nodes", [server])
+    for node in nodes:
+        node.process.send_signal(signal.SIGHUP)
+    wait_until("every process to hear it", lambda: not server.is_alive() or server.log().count("SIGHUP") == len(nodes))
+    client_of(server).create_bucket(Bucket="box")
+    client_of(server).put_object(Bucket="box", Key="k", Body=b"x")
+    server.stop()
 
 
 def test_secrets_are_no_part_of_the_log(make_server):

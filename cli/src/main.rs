@@ -17,6 +17,7 @@ mod contacts;
 mod data_dir;
 mod doctor;
 mod env;
+mod foreign_data;
 mod fresh_file;
 mod identity;
 mod lived;
@@ -70,7 +71,7 @@ enum Command {
     Mirror(s3_cli::MirrorArgs),
     /// Print an object.
     Cat(s3_cli::CatArgs),
-    /// Delete an object, or all objects whose keys have a prefix.
+    /// Delete an object, or a folder with all objects in it.
     Rm(s3_cli::RmArgs),
     /// Make a link with which anyone can fetch or store an object for some time.
     Share(s3_cli::ShareArgs),

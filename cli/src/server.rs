@@ -4,6 +4,7 @@
 //!   configuration -> identity (cluster, root credentials) -> listeners bound -> roles of this process (roles.rs)
 //!     -> their part in the cluster -> users -> gateway -> buckets -> ready
 //!   signal: gateway finishes requests -> OM -> datanode -> SCM   (each flushes; a second signal ends at once)
+//!   SIGHUP: every listener reads its certificate again
 //! ```
 //!
 //! Invariants:
@@ -43,6 +44,7 @@ use crate::config::Config;
 use crate::console::{self, OwnGateway};
 use crate::data_dir::DataDirArgs;
 use crate::env::Endpoints;
+use crate::foreign_data;
 use crate::identity::{Cluster, Credentials, Origin, write_if_room};
 use crate::lived;
 use crate::notify;
@@ -90,6 +92,7 @@ pub(crate) struct Unusable;
 pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     let config = configure(&args).context(Unusable)?;
     start_logging(&config)?;
+    prepare_data_dir(&config).context(Unusable)?;
     raise_open_files();
     memory::give_back_freed().context("start a thread")?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -123,6 +126,13 @@ fn configure(args: &ServerArgs) -> anyhow::Result<Config> {
         BucketName::new(name)?;
     }
     config.check_files()?;
+    Ok(config)
+}
+
+/// Creates the data directory and closes it to other users, unless it belongs to another store.
+fn prepare_data_dir(config: &Config) -> anyhow::Result<()> {
+    foreign_data::check(config)?;
+
     let made = make_private(&config.data_dir).and_then(|()| close_to_others(&config.data_dir, is_ours));
     made.with_context(|| {
         format!(
@@ -130,8 +140,7 @@ fn configure(args: &ServerArgs) -> anyhow::Result<Config> {
             config.data_dir.display(),
             rustix::process::getuid().as_raw()
         )
-    })?;
-    Ok(config)
+    })
 }
 
 /// Returns whether a server creates an entry of this name in its data directory. A directory that holds anything else,
@@ -170,6 +179,8 @@ fn raise_open_files() {
 
 async fn serve(config: Config) -> anyhow::Result<()> {
     let mut stop = Stop::listen()?;
+    // Without a listener, SIGHUP would end a server that has no certificates.
+    on_hangup(|| tracing::info!("received SIGHUP, which reloads certificates but not the configuration"))?;
     lived::check(&config).context(Unusable)?;
     let cluster = Cluster::establish(&config).context(Unusable)?;
     let (root, origin) = Credentials::establish(&config.credentials_file(), |name| std::env::var(name).ok())
@@ -286,7 +297,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens the certificate of a listener, if it has one, and reloads it when its files change.
+/// Opens the certificate of a listener, if it has one, and reloads it when its files change and on SIGHUP.
 pub(crate) fn tls_of(
     certificate: &Option<PathBuf>,
     key: &Option<PathBuf>,
@@ -295,7 +306,25 @@ pub(crate) fn tls_of(
     let (Some(certificate), Some(key)) = (certificate.clone(), key.clone()) else { return Ok(None) };
     let tls = Tls::open(TlsFiles { certificate, key, authority }).context(Unusable)?;
     tls.watch();
+
+    let weak = Arc::downgrade(&tls);
+    on_hangup(move || {
+        if let Some(tls) = weak.upgrade() {
+            tokio::spawn(tls.force_reload());
+        }
+    })?;
     Ok(Some(tls))
+}
+
+/// Calls `act` after each SIGHUP.
+fn on_hangup(act: impl Fn() + Send + 'static) -> anyhow::Result<()> {
+    let mut hangup = signal(SignalKind::hangup()).context("listen for signals")?;
+    tokio::spawn(async move {
+        while hangup.recv().await.is_some() {
+            act();
+        }
+    });
+    Ok(())
 }
 
 fn scheme(tls: &Option<Arc<Tls>>) -> &'static str {

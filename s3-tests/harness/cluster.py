@@ -33,6 +33,7 @@ ONE_PROCESS_ONLY = [
     ("test_disk.py", "fills or damages the one disk there is; a cluster serves on, as `cargo xtask chaos` shows"),
     ("test_damaged_log.py", "damages the log of a group with one voter; with more, the node is replaced"),
     ("test_flood.py", "floods the one process whose connections, disks and logs share its open files"),
+    ("test_foreign_data.py", "prepares the data directory of the one server there is"),
     ("test_https.py", "gives the one server certificates of its own and changes them"),
     ("::test_credentials_are_generated_told_once_and_kept", "`cluster init` draws a cluster's credentials"),
     ("::test_other_users_read_nothing", "the harness makes the directory above those of the nodes"),

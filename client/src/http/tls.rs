@@ -121,12 +121,21 @@ impl Tls {
 
     /// Checks the files, and reads them again if they have changed. Returns whether new ones are in use now.
     pub fn reload(&self) -> Result<bool, TlsError> {
+        // The lock is held to the end, so that a slow reload cannot undo a later one.
+        let mut known = self.stamps.lock();
         let found = stamps(&self.files);
-        if std::mem::replace(&mut *self.stamps.lock(), found.clone()) == found {
+        if std::mem::replace(&mut *known, found.clone()) == found {
             return Ok(false);
         }
         *self.current.write() = load(&self.files)?;
         Ok(true)
+    }
+
+    /// Reads the files again even if they look unchanged, and logs the outcome. An operator may have corrected
+    /// only their permissions.
+    pub async fn force_reload(self: Arc<Self>) {
+        self.stamps.lock().clear();
+        reload_and_log(self).await;
     }
 
     /// Checks the files every few seconds until this `Tls` is dropped.
@@ -200,15 +209,19 @@ async fn watch(tls: Weak<Tls>) {
     loop {
         sleep(RELOAD_INTERVAL).await;
         let Some(tls) = tls.upgrade() else { return };
-        let certificate = tls.files.certificate.clone();
-        let certificate = certificate.display();
-        match task::spawn_blocking(move || tls.reload()).await {
-            Ok(Ok(false)) | Err(_) => {}
-            Ok(Ok(true)) => tracing::info!(%certificate, "certificates were replaced"),
-            Ok(Err(error)) => {
-                let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
-                tracing::error!(%error, cause, "new certificates are of no use; the former stay");
-            }
+        reload_and_log(tls).await;
+    }
+}
+
+async fn reload_and_log(tls: Arc<Tls>) {
+    let certificate = tls.files.certificate.clone();
+    let certificate = certificate.display();
+    match task::spawn_blocking(move || tls.reload()).await {
+        Ok(Ok(false)) | Err(_) => {}
+        Ok(Ok(true)) => tracing::info!(%certificate, "certificates were replaced"),
+        Ok(Err(error)) => {
+            let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
+            tracing::error!(%error, cause, "new certificates are of no use; the former stay");
         }
     }
 }

@@ -1,0 +1,42 @@
+"""A server does not begin an empty store in a directory of another object store."""
+
+import pytest
+
+from harness.clients import client_of
+
+
+def tree(root):
+    return {path: path.stat().st_mode for path in [root, *root.rglob("*")]}
+
+
+@pytest.mark.parametrize(
+    "marker, store", [(".minio.sys", "MinIO"), ("disk1/.minio.sys", "MinIO"), ("a/.rustfs.sys", "RustFS"), ("hdds/VERSION", "Ozone")]
+)
+def test_the_directory_of_another_store_is_refused_and_untouched(make_server, marker, store):
+    server = make_server()
+    (server.data / marker).mkdir(parents=True)
+    before = tree(server.data)
+    assert not server.launch_and_see() and server.process.returncode == 78
+    assert store in server.log() and "ferrozone mirror" in server.log()
+    assert tree(server.data) == before
+
+
+def test_a_drive_of_minio_is_refused_as_a_disk(make_server, tmp_path):
+    (tmp_path / "drive/.minio.sys").mkdir(parents=True)
+    server = make_server({"datanode": {"dirs": [str(tmp_path / "drive")]}})
+    assert not server.launch_and_see() and "MinIO" in server.log()
+
+
+def test_a_range_of_drives_is_refused(make_server, tmp_path):
+    server = make_server()
+    server.data = tmp_path / "data{1...4}"
+    assert not server.launch_and_see() and "MinIO" in server.log() and not server.data.exists()
+
+
+def test_a_store_that_exists_there_starts_with_a_warning(make_server):
+    server = make_server().start()
+    client_of(server).create_bucket(Bucket="box")
+    server.stop()
+    (server.data / ".minio.sys").mkdir()
+    client_of(server.start()).head_bucket(Bucket="box")
+    assert "MinIO" in server.log()

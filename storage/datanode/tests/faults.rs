@@ -154,7 +154,7 @@ fn a_crash_leaves_suspects_that_are_no_damage_and_go_with_their_id() {
             let mut rig = Rig::with(|config| config.growth_step = 4 << 20).await;
             let kept = rig.write(1, 1, &pattern(1, 5000)).await.unwrap();
             // The disk fails in the middle of a large block.
-            rig.disk.crash_after(3, seed);
+            rig.disk.crash_after(6, seed);
             assert!(rig.stream(1, 7, &pattern(7, 3_000_000), 3_000_000).await.is_err());
             if rig.disk.cancel_crash() {
                 rig.disk.crash(seed);

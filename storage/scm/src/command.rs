@@ -51,6 +51,8 @@ pub(crate) enum Command {
     ForgetDatanode(ForgetDatanode),
     /// Makes up for a lost end of this log.
     MakeUpForLoss(MakeUpForLoss),
+    /// Follows a clock that was set back to this time.
+    SetClockBack(UnixMs),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,6 +18,7 @@ use consensus::{Priority, ReadView, Rows, StoreError, Terms};
 use parking_lot::Mutex;
 use wire::block::TokenKey;
 use wire::ids::{ContainerId, DatanodeId};
+use wire::limits::CLOCK_SKEW_MS;
 use wire::scm::DatanodeCommand;
 use wire::status::{Failure, Status};
 
@@ -131,6 +132,7 @@ async fn work(scm: &Weak<Scm>, leader: &Leader) {
 impl Scm {
     /// Does one round of regular work.
     async fn tick(&self, leader: &Leader) -> Result<(), Failure> {
+        self.follow_clock_back().await?;
         self.rotate_token_keys(leader).await?;
         let view = self.view()?;
         let now_ns = self.clock().steady_ns();
@@ -317,6 +319,18 @@ impl Scm {
             keys.retain(|(_, made_ms)| published(*made_ms));
         }
         Ok(keys.into_iter().map(|(key, _)| key).collect())
+    }
+
+    /// Sets the state's time back if it is ahead of the clock by more than the clocks of two leaders may differ.
+    async fn follow_clock_back(&self) -> Result<(), Failure> {
+        let last = load::<u64>(&self.view()?, META, meta::CLOCK).map_err(|error| store_failure(&error))?;
+        let now_ms = self.clock().now_ms();
+        let back_ms = last.unwrap_or(0).saturating_sub(now_ms);
+        if back_ms > CLOCK_SKEW_MS {
+            self.propose(Command::SetClockBack(now_ms), Priority::Freeing).await?;
+            tracing::info!(back_s = back_ms / 1000, "the clock was set back");
+        }
+        Ok(())
     }
 
     /// Makes a key if there is none, or if the newest is older than the rotation interval.

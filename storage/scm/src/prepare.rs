@@ -346,7 +346,7 @@ impl<R: Rows> Scene<'_, R> {
             return false;
         };
         let row = container(self.rows, ContainerId(earlier)).ok().flatten();
-        row.is_some_and(|row| self.now_ms < row.created_ms.saturating_add(BUSY_MS))
+        row.is_some_and(|row| self.now_ms.abs_diff(row.created_ms) < BUSY_MS)
     }
 
     fn fullest(&self, open: &[(ContainerId, ContainerRow)]) -> Option<ContainerId> {

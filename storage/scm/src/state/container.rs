@@ -104,6 +104,19 @@ pub(super) fn close(batch: &mut WriteBatch<'_>, command: &CloseContainers) -> Re
     Ok(Reply::Done)
 }
 
+/// Makes the open containers from the future count as opened now.
+pub(super) fn date_back(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
+    for id in active_containers(batch)? {
+        if let Some(row) = container(batch, id)?
+            && row.state == ContainerState::Open
+            && row.created_ms > now_ms
+        {
+            save_container(batch, id, &ContainerRow { created_ms: now_ms, ..row })?;
+        }
+    }
+    Ok(())
+}
+
 /// CLOSING -> CLOSED if `sealed` names every VALID replica.
 pub(super) fn seal(batch: &mut WriteBatch<'_>, command: &SealContainer) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };

@@ -78,6 +78,7 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::SetDatanode(command) => datanode::set(batch, &command),
         Command::ForgetDatanode(command) => datanode::forget(batch, &command),
         Command::MakeUpForLoss(command) => container::make_up_for_loss(batch, command),
+        Command::SetClockBack(now_ms) => set_clock_back(batch, now_ms),
     }
 }
 
@@ -93,7 +94,15 @@ fn last_number(rows: &impl Rows, name: &[u8]) -> Result<u64, StoreError> {
     Ok(load(rows, META, name)?.unwrap_or(0))
 }
 
-/// Returns the state's time: the command's, but never earlier than that of a previous command.
+/// Sets the state's time back, and with it the times from which the leader counts ages.
+fn set_clock_back(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<Reply, StoreError> {
+    save(batch, META, meta::CLOCK, &now_ms)?;
+    container::date_back(batch, now_ms)?;
+    token_key::date_back(batch, now_ms)?;
+    Ok(Reply::Done)
+}
+
+/// Returns the state's time: the latest of any command since [`set_clock_back`].
 fn advance_clock(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<UnixMs, StoreError> {
     let last_ms = last_number(batch, meta::CLOCK)?;
     if now_ms > last_ms {

@@ -34,6 +34,18 @@ pub(super) fn add(batch: &mut WriteBatch<'_>, command: &AddTokenKey) -> Result<R
     Ok(Reply::Done)
 }
 
+/// Makes the keys from the future count as made now, so that they are rotated and expire as usual.
+pub(super) fn date_back(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
+    for (key, created_ms) in all_keys(batch)?.into_iter().filter(|(_, created_ms)| *created_ms > now_ms) {
+        // A key that was made after the clock came back may expire before its date. Then the expiry is right.
+        let life_ms = key.expires_ms.checked_sub(created_ms);
+        let expires_ms = life_ms.map_or(key.expires_ms, |life_ms| now_ms + life_ms);
+        let row = TokenKeyRow { secret: key.secret, created_ms: now_ms, expires_ms };
+        save(batch, TOKEN_KEY, &u64::from(key.id).to_be_bytes(), &row)?;
+    }
+    Ok(())
+}
+
 /// Returns the keys that are valid at `now_ms`, oldest first, each with the time it was made.
 pub(crate) fn live_keys(rows: &impl Rows, now_ms: UnixMs) -> Result<Vec<(TokenKey, UnixMs)>, StoreError> {
     let mut keys = all_keys(rows)?;

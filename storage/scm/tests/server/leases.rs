@@ -504,3 +504,35 @@ async fn keys_rotate_daily_and_datanodes_learn_them_before_om_signs() {
     assert_eq!(call_scm(&*cluster.scm, sync).await.unwrap().token_keys, keys);
     cluster.scm.shutdown().await;
 }
+
+#[tokio::test]
+async fn keys_rotate_and_expire_after_a_start_with_the_clock_ahead() {
+    let dir = tempfile::tempdir().unwrap();
+    let ahead = Arc::new(HandClock::default());
+    ahead.advance_ms(3650 * DAY_MS);
+    let cluster = Cluster::open_with(config(dir.path()), ahead).await;
+    let first = cluster.register(1, 10).await.token_keys.remove(0);
+    cluster.scm.shutdown().await;
+    drop(cluster);
+
+    let mut quick = config(dir.path());
+    quick.heartbeat_interval_ms = 5;
+    let cluster = Cluster::open_with(quick, Arc::default()).await;
+    let expires_ms = first.expires_ms - 3650 * DAY_MS;
+    let wait_for = async |expiries: &[u64]| {
+        for _ in 0..10_000 {
+            let keys = cluster.register(1, 11).await.token_keys;
+            if keys.iter().map(|key| &key.expires_ms).eq(expiries) {
+                return;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+        panic!("no keys expire at {expiries:?}");
+    };
+    wait_for(&[expires_ms]).await;
+    cluster.clock.advance_ms(DAY_MS);
+    wait_for(&[expires_ms, expires_ms + DAY_MS]).await;
+    cluster.clock.advance_ms(DAY_MS);
+    wait_for(&[expires_ms + DAY_MS, expires_ms + 2 * DAY_MS]).await;
+    cluster.scm.shutdown().await;
+}

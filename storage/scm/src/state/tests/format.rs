@@ -63,8 +63,11 @@ fn check_v2<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(name:
 
 #[test]
 fn commands_of_the_third_version_decode() {
-    let commands =
-        [("set_datanode", decommission(3, 4)), ("make_up_for_loss", make_up_for_loss(&[(4, &[3])], 9, 5))];
+    let commands = [
+        ("set_datanode", decommission(3, 4)),
+        ("make_up_for_loss", make_up_for_loss(&[(4, &[3])], 9, 5)),
+        ("set_clock_back", Command::SetClockBack(5)),
+    ];
     for (name, command) in commands {
         let bytes = encode(&command);
         if std::env::var_os("PRINT_SAMPLES").is_some() {

@@ -87,7 +87,7 @@ struct OpenLoan {
 
 impl OpenLoan {
     fn is_good(&self, session: SessionId, now_ms: u64) -> bool {
-        self.left() > 0 && self.session == session && now_ms.saturating_sub(self.taken_ms) < LOAN_USE_MS
+        self.left() > 0 && self.session == session && now_ms.abs_diff(self.taken_ms) < LOAN_USE_MS
     }
 
     fn left(&self) -> u16 {

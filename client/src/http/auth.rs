@@ -377,6 +377,11 @@ impl std::fmt::Debug for Verifier {
 impl Seen {
     fn insert(&mut self, nonce: &Nonce, now_ms: UnixMs) -> Result<(), AuthError> {
         let nonce = u64::from_le_bytes(nonce[..8].try_into().expect("eight bytes"));
+        // The clock was set back. A window that began in the future would fill up and refuse every call.
+        if self.since_ms > now_ms.saturating_add(WINDOW_MS) {
+            self.since_ms = now_ms;
+        }
+
         let age_ms = now_ms.saturating_sub(self.since_ms);
         if age_ms > WINDOW_MS {
             // A nonce expires before the window after its own has ended, so one old window is enough.
@@ -546,5 +551,14 @@ mod tests {
         assert_eq!(check_answer(&key(1), &nonce, 200, &bare), None);
         let streamed = verifier.prove(&nonce, 200, None);
         assert_eq!(check_answer(&key(1), &nonce, 200, &streamed).map(|head| head.digest), Some(None));
+    }
+
+    #[test]
+    fn nonces_are_forgotten_after_the_clock_was_set_back() {
+        let mut seen = Seen::default();
+        for (number, now_ms) in [(1, 2 * NOW_MS), (2, NOW_MS), (3, NOW_MS + 3 * WINDOW_MS)] {
+            seen.insert(&std::array::from_fn(|_| number), now_ms).unwrap();
+        }
+        assert_eq!(seen.current.len() + seen.previous.len(), 1);
     }
 }

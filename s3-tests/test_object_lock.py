@@ -304,7 +304,7 @@ def test_a_lock_that_ended_in_a_jump_of_the_clock_holds_until_an_operator_confir
     server.stop()
     # The server last ran a day ago, or so it seems: the clock was set forward while it was off.
     clock = server.data / "om" / "clock"
-    good_ms, ahead_ms = map(int, clock.read_text().split())
+    good_ms, ahead_ms, _ = map(int, clock.read_text().split())
     assert ahead_ms == 0
     clock.write_text(f"{good_ms - 24 * 3600 * 1000} 0\n")
     for end in (server.kill, server.stop):
@@ -325,4 +325,4 @@ def test_a_lock_that_ended_in_a_jump_of_the_clock_holds_until_an_operator_confir
     server.start()
     assert not has_warned()
     server.stop()
-    server.check_log(expected=["the clock has jumped forward"])
+    server.check_log()

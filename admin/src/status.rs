@@ -191,12 +191,8 @@ fn judged(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -> 
             ));
         }
     }
-    if status.om.as_ref().is_some_and(|om| om.is_clock_held) {
-        found.push(warning(
-            "the clock of om's leader has jumped forward, or that node was off for more than an hour: versions whose object \
-             lock ended in between cannot be deleted yet, and lifecycle rules act later",
-            "set the clock if it is wrong; once it is right: ferrozone admin om confirm-time",
-        ));
+    if let Some(om) = &status.om {
+        judge_clock(om, &mut found);
     }
     status.problems.extend(found);
     // The sort is stable, so problems of the same severity stay in the order above.
@@ -403,6 +399,44 @@ fn judge_datanode(
     }
 }
 
+fn judge_clock(om: &OmOverview, found: &mut Vec<Problem>) {
+    let action = "set the clock if it is wrong; once it is right: ferrozone admin om confirm-time";
+    let clock = om.clock;
+    let says = format!("the clock of om's leader says {}", date(clock.now_ms));
+
+    if om.is_clock_held {
+        let what = format!(
+            "{says}, but the last time known to be right is {}. It has jumped forward, or that node was off for more than \
+             an hour: versions whose object lock ended in between cannot be deleted yet, and lifecycle rules act later",
+            date(clock.judged_ms.unwrap_or(clock.now_ms))
+        );
+        found.push(warning(what, action));
+    }
+
+    let (later_ms, effect) = match (clock.floor_ms, clock.retention_ms, clock.seen_ms) {
+        (Some(floor_ms), ..) => {
+            (floor_ms, "New objects get that date, and default retentions do not begin before it")
+        }
+        (_, Some(retention_ms), _) => (retention_ms, "Default retentions count from that date"),
+        (.., Some(seen_ms)) => (
+            seen_ms,
+            "New objects are dated by the clock. Those written while it was ahead keep their dates and retentions, so \
+             a sync by date may skip them",
+        ),
+        _ => return,
+    };
+    let what = format!(
+        "{says}, but the time had already reached {}: it was ahead, or is behind now. {effect}",
+        date(later_ms)
+    );
+    found.push(warning(what, action));
+}
+
+fn date(time_ms: UnixMs) -> String {
+    let time = i64::try_from(time_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    time.map_or_else(|| time_ms.to_string(), |time| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string())
+}
+
 fn plural(number: u64, word: &str) -> String {
     if number == 1 { word.to_owned() } else { format!("{word}s") }
 }
@@ -432,6 +466,7 @@ mod tests {
             deletion_bytes: 1600 << 20,
             deletion_newest_ms: Some(0),
             is_clock_held: false,
+            clock: Default::default(),
             gateways: Vec::new(),
         }
     }

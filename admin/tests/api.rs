@@ -184,6 +184,7 @@ impl OmService for Fake {
                 deletion_bytes: 0,
                 deletion_newest_ms: None,
                 is_clock_held: false,
+                clock: Default::default(),
                 gateways: self.gateways.lock().clone(),
             }),
             Q::ConfirmTime(_) => OmReply::ConfirmTime(TimeConfirmed { now_ms: 1 }),

@@ -18,7 +18,7 @@ use wire::status::{Failure, Status};
 
 use crate::command;
 use crate::leases::LeaderMemory;
-use crate::schema::UsageRow;
+use crate::schema::{PART, PartRow, UsageRow, part_row_key};
 use crate::server::{Om, unexpected};
 use crate::state::{
     Bucket, Reply, RowsExt, Stop, block, bucket, bucket_config, condition, layout, listing, lock, multipart,
@@ -339,15 +339,17 @@ async fn layout_page(
 /// Checks the quota as a commit would, with the counters in the rows.
 fn check_quota(view: &ReadView, request: &CheckQuota) -> Result<(), Stop> {
     let bucket = bucket::check(view, view.current()?, &request.bucket)?;
-    let old = match &request.key {
-        Some(name) => version::current(view, bucket.id, name)?,
-        None => None,
+    let old_size = match (&request.key, request.part) {
+        (Some(key), _) => version::replaced(view, &bucket, key)?.map(|old| old.head.size),
+        (None, Some((upload, part))) => {
+            view.row::<PartRow>(PART, &part_row_key(upload, part))?.map(|old| old.size)
+        }
+        (None, None) => None,
     };
-    // Versions with an id stay.
-    let old = old.filter(|old| !bucket.is_versioning_enabled() && old.head.version.is_none());
-    let (old_keys, old_bytes) = old.map_or((0, 0), |old| (1, old.head.size as i64));
-    let keys = i64::from(request.key.is_some()) - old_keys;
-    let delta = UsageRow { keys, bytes: request.bytes as i64 - old_bytes, ..UsageRow::default() };
+
+    let keys = i64::from(request.key.is_some() && old_size.is_none());
+    let delta =
+        UsageRow { keys, bytes: request.bytes as i64 - old_size.unwrap_or(0) as i64, ..UsageRow::default() };
     usage::check_bounds(view, &bucket, delta, |row_key| usage::read(view, row_key))
 }
 

@@ -1,7 +1,7 @@
 //! The commands in the Raft log. Their encoding is a stable format (docs/formats/om.md).
 //!
-//! A command is one byte for its kind, then a MessagePack array of the proposer's clock and the body. Kinds
-//! are appended and never renumbered. New fields are appended to a body and have a default.
+//! A command is one byte for its kind, then a MessagePack array of the proposer's clock, the body and [`Floors`].
+//! Kinds are appended and never renumbered. New fields are appended to a body and have a default.
 //!
 //! Apply sees neither random numbers nor settings, so the command contains all that its decisions depend on.
 //!
@@ -13,7 +13,7 @@ use serde_bytes::ByteBuf;
 use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::host::HostPort;
-use wire::ids::{BlockId, ContainerId, LeaseId, LocalId, SessionId, VersionOrder, WriteId};
+use wire::ids::{BlockId, BucketId, ContainerId, LeaseId, LocalId, SessionId, VersionOrder, WriteId};
 use wire::message_pack;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
@@ -23,12 +23,46 @@ use wire::om::{
     VersionName, WriteCondition, WriteContext,
 };
 use wire::operator::{
-    CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, PauseLifecycle, SetBucketQuota,
-    SetDefaultReplication, SetVolume,
+    ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, PauseLifecycle,
+    SetBucketQuota, SetDefaultReplication, SetVolume,
 };
 use wire::scm::Lease;
 
 use crate::schema::{LifecycleRow, UsageRow};
+
+/// What the proposer of a command knows about the time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    /// Its wall clock.
+    pub(crate) wall_ms: UnixMs,
+    /// None in the commands of earlier versions, which are applied by the rules of those versions.
+    pub(crate) floors: Option<Floors>,
+}
+
+impl Stamp {
+    /// Returns the stamp of a proposer that knows only its wall clock.
+    pub(crate) fn at(wall_ms: UnixMs) -> Self {
+        Self { wall_ms, floors: Some(Floors::default()) }
+    }
+}
+
+/// Times that the proposer believes to have passed, whatever a wall clock says. Zero if it names none.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Floors {
+    /// Neither this command nor a later one is dated earlier.
+    pub(crate) time_ms: UnixMs,
+    /// A default retention that this command gives does not begin earlier.
+    pub(crate) retention_ms: UnixMs,
+}
+
+/// What follows the kind of a command in the log.
+#[derive(Serialize, Deserialize)]
+struct Logged<B> {
+    wall_ms: UnixMs,
+    body: B,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    floors: Option<Floors>,
+}
 
 /// Begin a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +128,9 @@ pub(crate) struct BeginHandover {
     /// Row keys of damaged rows in `deleted`, which are left out.
     #[serde(default)]
     pub(crate) skip: Vec<ByteBuf>,
+    /// Also the blocks that were freed up to this Raft index, whatever their time.
+    #[serde(default)]
+    pub(crate) freed_until_index: u64,
 }
 
 /// Drop the rows of a batch that SCM has logged.
@@ -115,6 +152,12 @@ pub(crate) struct ExpireUploads {
     pub(crate) rows: Vec<ByteBuf>,
     /// Only uploads that were completed before this time.
     pub(crate) completed_before_ms: UnixMs,
+}
+
+/// Add uploads that an earlier version began to the counters of their buckets.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CountUploads {
+    pub(crate) uploads: Vec<(BucketId, WriteId)>,
 }
 
 /// Declare a container empty, if it is.
@@ -247,22 +290,22 @@ macro_rules! commands {
             }
 
             /// Encodes the command for the log.
-            pub(crate) fn encode(&self, now_ms: UnixMs) -> Bytes {
+            pub(crate) fn encode(&self, Stamp { wall_ms, floors }: Stamp) -> Bytes {
                 let mut bytes = Vec::with_capacity(512);
                 bytes.push(self.kind());
                 match self {
-                    $(Self::$name(body) => message_pack::encode_to(&mut bytes, &(now_ms, body)),)+
+                    $(Self::$name(body) => message_pack::encode_to(&mut bytes, &Logged { wall_ms, body, floors }),)+
                 }
                 bytes.into()
             }
 
-            /// Decodes the proposer's clock and the command. Returns None if a newer version wrote it.
-            pub(crate) fn decode(bytes: &[u8]) -> Option<(UnixMs, Self)> {
+            /// Decodes the stamp and the command. Returns None if a newer version wrote it.
+            pub(crate) fn decode(bytes: &[u8]) -> Option<(Stamp, Self)> {
                 let (kind, body) = bytes.split_first()?;
                 match kind {
                     $($kind => {
-                        let (now_ms, body) = message_pack::decode::<(UnixMs, $name)>(body).ok()?;
-                        Some((now_ms, Self::$name(body)))
+                        let Logged { wall_ms, body, floors } = message_pack::decode(body).ok()?;
+                        Some((Stamp { wall_ms, floors }, Self::$name(body)))
                     })+
                     _ => None,
                 }
@@ -320,4 +363,13 @@ commands! {
     40 => SetEncryptionKey,
     41 => MoveVersions,
     42 => PauseLifecycle,
+    43 => ConfirmTime,
+    44 => CountUploads,
+}
+
+impl Command {
+    /// Whether it makes an object.
+    pub(crate) const fn commits_key(&self) -> bool {
+        matches!(self, Self::CommitKey(_) | Self::CopyKey(_) | Self::CompleteUpload(_))
+    }
 }

@@ -34,6 +34,7 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::META if row_key == schema::META_LIFECYCLE => {
             text::<schema::LifecycleRow>(table, row_key, value)
         }
+        schema::META if row_key == schema::META_CLOCK => text::<schema::ClockRow>(table, row_key, value),
         schema::META => text::<u64>(table, row_key, value),
         schema::VOLUME => text::<schema::VolumeRow>(table, row_key, value),
         schema::BUCKET => text::<schema::BucketRow>(table, row_key, value),
@@ -77,7 +78,9 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
 /// Returns a logged command as text: the proposer's clock and the body. None if this version does not know
 /// it.
 pub fn command(bytes: &[u8]) -> Option<String> {
-    Command::decode(bytes).map(|(now_ms, command)| format!("at {now_ms}: {command:?}"))
+    let (stamp, command) = Command::decode(bytes)?;
+    let floors = stamp.floors.map(|floors| format!(", {floors:?}")).unwrap_or_default();
+    Some(format!("at {}{floors}: {command:?}", stamp.wall_ms))
 }
 
 fn text<T: DeserializeOwned + Debug>(

@@ -19,7 +19,7 @@ use wire::block::{
     BlockClaim, BlockEntry, BlockOperation, BlockToken, ContainerLocation, ReplicaLocation, Replication,
     TokenKey,
 };
-use wire::clock::{self, UnixMs};
+use wire::clock;
 use wire::ids::{BlockId, ContainerId, Generation, LeaseId, SessionId};
 use wire::limits::BLOCK_TOKEN_LIFE_MS;
 use wire::scm::LocateContainers;
@@ -28,7 +28,7 @@ use wire::status::{Failure, Status};
 use crate::locations::LocationCache;
 use crate::schema::LeaseRow;
 use crate::state::Lent;
-use crate::worker::{LifecycleMemory, Place};
+use crate::worker::{Ages, LifecycleMemory, Place};
 
 /// How long a location from SCM is trusted. Replicas move when nodes fail. A reader that finds none of them
 /// has the location looked up again.
@@ -75,6 +75,10 @@ pub(crate) struct LeaderMemory {
     inspected: Mutex<Place>,
     /// What the lifecycle worker remembers.
     pub(crate) lifecycle: Mutex<LifecycleMemory>,
+    /// How old rows are on the steady clock.
+    pub(crate) ages: Mutex<Ages>,
+    /// Whether the uploads that an earlier version began were counted.
+    pub(crate) are_uploads_counted: AtomicBool,
     /// Whether a datanode is short of space, as SCM last reported.
     is_space_short: AtomicBool,
     /// Wakes the lease keeper.
@@ -90,7 +94,8 @@ struct Demand {
     expected: Option<Replication>,
     /// Replication types for which leases are always held.
     configured: BTreeSet<Replication>,
-    avoid: BTreeMap<ContainerId, UnixMs>,
+    /// Until when containers are avoided, in steady milliseconds.
+    avoid: BTreeMap<ContainerId, u64>,
     /// Until when SCM is not asked again for a lease that avoids failed datanodes, in steady milliseconds.
     around_paused: BTreeMap<Replication, u64>,
     /// Request numbers of grants that are not logged yet. A repeated request has the same number.
@@ -136,6 +141,8 @@ impl LeaderMemory {
             damaged: Mutex::default(),
             inspected: Mutex::default(),
             lifecycle: Mutex::default(),
+            ages: Mutex::default(),
+            are_uploads_counted: AtomicBool::new(false),
             is_space_short: AtomicBool::new(false),
             wanted: Notify::new(),
             changed: watch::Sender::new(0),
@@ -249,7 +256,7 @@ impl LeaderMemory {
 
     /// Records that leases of this type are needed and which containers to avoid, and wakes the lease keeper.
     pub(crate) fn want(&self, replication: Replication, avoid: &BTreeSet<ContainerId>) {
-        let until = clock::now_ms() + AVOID_MS;
+        let until = steady_ms() + AVOID_MS;
         let mut demand = self.demand.lock();
         demand.replications.insert(replication);
         demand.avoid.extend(avoid.iter().map(|container| (*container, until)));
@@ -259,7 +266,7 @@ impl LeaderMemory {
 
     /// Returns the replication types of which leases are needed, and the containers to avoid.
     pub(crate) fn demand(&self) -> (Vec<Replication>, BTreeSet<ContainerId>) {
-        let now_ms = clock::now_ms();
+        let now_ms = steady_ms();
         let mut demand = self.demand.lock();
         demand.avoid.retain(|_, until| *until > now_ms);
         (demand.replications.iter().copied().collect(), demand.avoid.keys().copied().collect())

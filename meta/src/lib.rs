@@ -14,6 +14,7 @@
 //!  lending.rs      calls about sessions and loans        seal.rs       encrypted secrets, signing keys
 //!  credentials.rs  calls about users and access keys     inspect.rs    rows and commands as text
 //!  operators.rs    calls of operators                    salvage.rs    a stopped OM with a damaged log
+//!  lock_clock.rs   which time is believed                clock_report.rs  what status says about it
 //! encryption_keys.rs  the built-in key service
 //! ```
 //!
@@ -27,6 +28,7 @@
 //! refuses decisions that are based on outdated configuration).
 
 mod answer;
+mod clock_report;
 mod command;
 mod config;
 mod credentials;

@@ -1,11 +1,15 @@
-//! The time by which object locks end.
+//! The time by which object locks end, and the floors with which the leader stamps commands.
 //!
 //! A clock that jumps forward must not end a retention early. So a replica compares the wall clock with the steady clock
 //! since it started. If the wall clock has run ahead, retentions are judged by the time that has really passed, until an
 //! operator confirms the new time.
 //!
 //! ```text
-//!   DIR/clock    GOOD AHEAD    the last time that was known to be right, and how far the wall clock was ahead of it, in ms
+//!   DIR/clock    GOOD AHEAD REACHED    in milliseconds
+//!
+//!   GOOD       the last time that was known to be right
+//!   AHEAD      how far the wall clock was ahead of it
+//!   REACHED    the good time at a key's commit plus the running time since, or 0 before the first commit
 //! ```
 //!
 //! This file carries the knowledge over a restart. It is written every minute, at an orderly end, and as soon as a jump is
@@ -13,6 +17,9 @@
 //! * it was ahead before, and has not been set back since, or
 //! * the replica has no peers, and the last good time is more than an hour ago. Then nothing tells a jump from a long
 //!   downtime. Peers would tell, because they refuse the messages of a leader whose clock differs from theirs.
+//!
+//! A clock that is behind must not shorten a retention either. So a replica without peers counts default retentions from
+//! REACHED if the wall clock is earlier.
 //!
 //! Holding a lock for too long only delays a deletion, so every doubt is decided that way.
 //!
@@ -28,12 +35,17 @@ use platform::{task, watch};
 use tokio::task::JoinHandle;
 use wire::clock::{self, UnixMs};
 
+use crate::command::{Floors, Stamp};
+
 /// How far the wall clock may run ahead, in milliseconds. Leap seconds and corrections by a time service stay below.
 const AHEAD_MAX_MS: u64 = 30_000;
 /// The wall clock may also run faster than the steady one by one part in this many. Time services correct by less.
 const DRIFT: u64 = 1000;
 /// The longest downtime after which a replica without peers believes its clock. Most restarts and reboots are shorter.
 const DOWNTIME_MAX_MS: u64 = 60 * 60 * 1000;
+/// How far the wall clock may be behind before the floor runs on without it, in milliseconds. Up to this, the floor waits
+/// for the clock, so small errors pass by themselves. Beyond it, lifecycle rules would remove new objects days early.
+const BEHIND_MAX_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// How often the two clocks are compared. A jump is forgotten if the process is killed before it was seen.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +56,7 @@ const WRITE_INTERVAL_MS: u64 = 60_000;
 const FILE: &str = "clock";
 /// The file's name while it is being written.
 const NEW_FILE: &str = "clock.new";
-/// Maximum length of the file in bytes: two numbers of 20 digits.
+/// Maximum length of the file in bytes: three numbers of 20 digits.
 const FILE_BYTES_MAX: usize = 64;
 
 /// What is known about the time at some moment, and what the file says.
@@ -54,6 +66,8 @@ struct Reading {
     good_ms: UnixMs,
     /// How far the wall clock was ahead of it.
     ahead_ms: u64,
+    /// The time that has been reached at least, if the good time at a key's commit was right. 0 if there was no commit.
+    reached_ms: UnixMs,
 }
 
 impl Reading {
@@ -64,9 +78,11 @@ impl Reading {
         }
         let bytes = disk.open(FILE, OpenMode::Existing)?.read_at(0, FILE_BYTES_MAX)?;
         let text = String::from_utf8_lossy(&bytes);
-        let mut numbers = text.strip_suffix('\n').unwrap_or_default().split(' ').map(str::parse);
-        match (numbers.next(), numbers.next(), numbers.next()) {
-            (Some(Ok(good_ms)), Some(Ok(ahead_ms)), None) => Ok(Some(Self { good_ms, ahead_ms })),
+        let numbers = text.strip_suffix('\n').unwrap_or_default().split(' ').map(str::parse);
+        match numbers.collect::<Result<Vec<u64>, _>>().as_deref() {
+            Ok(&[good_ms, ahead_ms, reached_ms]) => Ok(Some(Self { good_ms, ahead_ms, reached_ms })),
+            // An earlier version wrote it.
+            Ok(&[good_ms, ahead_ms]) => Ok(Some(Self { good_ms, ahead_ms, reached_ms: good_ms })),
             _ => Err(io::ErrorKind::InvalidData.into()),
         }
     }
@@ -74,7 +90,7 @@ impl Reading {
     /// Writes the file durably. A crash leaves the old one or the new one.
     fn save(self, disk: &dyn DiskIo) -> io::Result<()> {
         let file = disk.open(NEW_FILE, OpenMode::Fresh)?;
-        file.write_at(0, &[format!("{} {}\n", self.good_ms, self.ahead_ms).as_bytes()])?;
+        file.write_at(0, &[format!("{} {} {}\n", self.good_ms, self.ahead_ms, self.reached_ms).as_bytes()])?;
         file.sync_all()?;
         disk.rename(NEW_FILE, FILE)?;
         disk.sync_names()
@@ -97,14 +113,19 @@ impl Origin {
         Self { wall_ms, steady_ns: clock::steady_ns() }
     }
 
-    fn read(self, now_ms: UnixMs, now_ns: u64) -> Reading {
+    /// Returns what the wall clock should say at `now_ns`, and by how many milliseconds it may differ.
+    fn expect(self, now_ns: u64) -> (UnixMs, u64) {
         let elapsed_ms = now_ns.saturating_sub(self.steady_ns) / 1_000_000;
-        let expected_ms = self.wall_ms.saturating_add(elapsed_ms);
+        (self.wall_ms.saturating_add(elapsed_ms), AHEAD_MAX_MS + elapsed_ms / DRIFT)
+    }
+
+    fn read(self, now_ms: UnixMs, now_ns: u64) -> Reading {
+        let (expected_ms, error_ms) = self.expect(now_ns);
         let ahead_ms = now_ms.saturating_sub(expected_ms);
-        if ahead_ms > AHEAD_MAX_MS + elapsed_ms / DRIFT {
-            Reading { good_ms: expected_ms, ahead_ms }
+        if ahead_ms > error_ms {
+            Reading { good_ms: expected_ms, ahead_ms, ..Reading::default() }
         } else {
-            Reading { good_ms: now_ms, ahead_ms: 0 }
+            Reading { good_ms: now_ms, ..Reading::default() }
         }
     }
 }
@@ -121,6 +142,8 @@ fn first_ms(before: Option<Reading>, now_ms: UnixMs, has_peers: bool) -> UnixMs 
 pub(crate) struct LockClock {
     disk: Arc<dyn DiskIo>,
     origin: Mutex<Origin>,
+    /// From where [`Reading::reached_ms`] counts. Unlike `origin`, it does not go back at a start.
+    reached: Mutex<Option<Origin>>,
     /// What was last written to the file, or tried. Locked while it is being written.
     written: Mutex<Reading>,
 }
@@ -134,11 +157,41 @@ impl LockClock {
             Some(Reading::default())
         });
         let origin = Origin::at(first_ms(before, clock::now_ms(), has_peers));
-        Self { disk, origin: Mutex::new(origin), written: Mutex::default() }
+        let reached =
+            before.map(|before| before.reached_ms).filter(|reached_ms| *reached_ms > 0).map(Origin::at);
+        Self { disk, origin: Mutex::new(origin), reached: Mutex::new(reached), written: Mutex::default() }
     }
 
     fn read(&self) -> Reading {
-        self.origin.lock().read(clock::now_ms(), clock::steady_ns())
+        let now_ns = clock::steady_ns();
+        let reached_ms = self.reached.lock().map_or(0, |reached| reached.expect(now_ns).0);
+        Reading { reached_ms, ..self.origin.lock().read(clock::now_ms(), now_ns) }
+    }
+
+    /// Returns the stamp of a command that is proposed at `now_ns` on the steady clock.
+    pub(crate) fn stamp(&self, now_ns: u64, commits_key: bool, has_peers: impl FnOnce() -> bool) -> Stamp {
+        let wall_ms = clock::now_ms();
+        let mut floors = Floors::default();
+        let mut reached = self.reached.lock();
+        let (reached_ms, error_ms) = reached.map_or((0, 0), |reached| reached.expect(now_ns));
+
+        if commits_key {
+            floors.time_ms = self.origin.lock().read(wall_ms, now_ns).good_ms;
+            if reached_ms.saturating_sub(floors.time_ms) <= error_ms {
+                *reached = Some(Origin { wall_ms: floors.time_ms, steady_ns: now_ns });
+            }
+        }
+        drop(reached);
+
+        // Peers would refuse a leader whose clock is behind, and one of them may have received a confirmation.
+        let behind_ms = reached_ms.saturating_sub(wall_ms);
+        if behind_ms > error_ms && !has_peers() {
+            floors.retention_ms = reached_ms;
+            if behind_ms > BEHIND_MAX_MS {
+                floors.time_ms = reached_ms;
+            }
+        }
+        Stamp { wall_ms, floors: Some(floors) }
     }
 
     /// Returns the time by which retentions are judged.
@@ -155,7 +208,8 @@ impl LockClock {
     pub(crate) fn confirm(&self) -> io::Result<UnixMs> {
         let mut written = self.written.lock();
         let now_ms = clock::now_ms();
-        let confirmed = Reading { good_ms: now_ms, ahead_ms: 0 };
+        *self.reached.lock() = Some(Origin::at(now_ms));
+        let confirmed = Reading { good_ms: now_ms, ahead_ms: 0, reached_ms: now_ms };
         confirmed.save(&*self.disk)?;
         *written = confirmed;
         *self.origin.lock() = Origin::at(now_ms);
@@ -167,7 +221,9 @@ impl LockClock {
         let now = self.read();
         // Who is writing it now writes the present time.
         self.written.try_lock().is_some_and(|written| {
-            now.is_held() != written.is_held() || now.good_ms.abs_diff(written.good_ms) >= WRITE_INTERVAL_MS
+            now.is_held() != written.is_held()
+                || now.good_ms.abs_diff(written.good_ms) >= WRITE_INTERVAL_MS
+                || now.reached_ms.abs_diff(written.reached_ms) >= WRITE_INTERVAL_MS
         })
     }
 
@@ -176,7 +232,8 @@ impl LockClock {
         let mut written = self.written.lock();
         let now = self.read();
         if now.is_held() && !written.is_held() {
-            tracing::warn!(
+            // This is every morning on a laptop. Status warns if something waits for the confirmation.
+            tracing::info!(
                 ahead_s = now.ahead_ms / 1000,
                 "the clock has jumped forward, or this node was off for long; object locks end later until an operator \
                  confirms the time"
@@ -373,15 +430,65 @@ mod tests {
         machine.pass(SECOND_MS);
         look(&clock);
         let second = file();
-        assert_eq!(second, format!("{} 0\n", machine.wall_ms.get()));
+        assert_eq!(second, format!("{} 0 0\n", machine.wall_ms.get()));
         machine.jump(DAY_MS);
         look(&clock);
-        assert_eq!(file(), second.replace(" 0\n", &format!(" {DAY_MS}\n")));
+        assert_eq!(file(), second.replace(" 0 ", &format!(" {DAY_MS} ")));
+    }
+
+    fn floors(clock: &LockClock, commits_key: bool) -> (UnixMs, UnixMs) {
+        let floors = clock.stamp(clock::steady_ns(), commits_key, || false).floors.unwrap();
+        (floors.time_ms, floors.retention_ms)
+    }
+
+    #[test]
+    fn only_a_believed_time_at_a_commit_becomes_a_floor() {
+        let (dir, machine) = (TempDir::new().unwrap(), Machine::install());
+        let right_ms = machine.wall_ms.get();
+
+        // The first start believes any time, but commits nothing.
+        machine.jump(3650 * DAY_MS);
+        let clock = open(&dir, false);
+        assert_eq!(floors(&clock, false), (0, 0));
+        look(&clock);
+
+        for ahead_ms in [0, 3650 * DAY_MS, 0] {
+            machine.wall_ms.set(right_ms + ahead_ms);
+            let clock = open(&dir, false);
+            assert_eq!(floors(&clock, true), (right_ms, 0));
+            look(&clock);
+        }
+    }
+
+    #[test]
+    fn retentions_count_from_the_time_that_was_reached_while_the_clock_is_behind() {
+        for behind_ms in [HOUR_MS, 7 * DAY_MS, 1000 * DAY_MS] {
+            let (dir, machine) = (TempDir::new().unwrap(), Machine::install());
+            let mut clock = open(&dir, false);
+            floors(&clock, true);
+            machine.pass(30 * DAY_MS);
+            look(&clock);
+
+            machine.wall_ms.set(machine.wall_ms.get() - behind_ms);
+            for _ in 0..3 {
+                clock = open(&dir, false);
+                machine.pass(HOUR_MS);
+                let (wall_ms, right_ms) = (machine.wall_ms.get(), machine.wall_ms.get() + behind_ms);
+                let floor_ms = if behind_ms > DAY_MS { right_ms } else { wall_ms };
+                assert_eq!(floors(&clock, true), (floor_ms, right_ms));
+                assert_eq!(clock.now_ms(), wall_ms);
+                look(&clock);
+            }
+
+            let confirmed_ms = clock.confirm().unwrap();
+            assert_eq!(floors(&clock, true), (confirmed_ms, 0));
+            assert_eq!(floors(&open(&dir, false), true), (confirmed_ms, 0));
+        }
     }
 
     #[test]
     fn a_file_that_cannot_be_read_holds_locks() {
-        for bad in ["", "1", "5 0", "x 0\n", "5 0 0\n", "99999999999999999999999 0\n", "\u{0}\u{0}"] {
+        for bad in ["", "1", "5 0", "x 0\n", "5 0 0 0\n", "99999999999999999999999 0\n", "\u{0}\u{0}"] {
             let (dir, _machine) = (TempDir::new().unwrap(), Machine::install());
             std::fs::write(dir.path().join(FILE), bad).unwrap();
             let clock = open(&dir, false);

@@ -14,11 +14,12 @@ use consensus::{ReadView, Rows, StoreError, Table};
 use platform::task;
 use wire::om::{LAYOUT_PAGE_ENTRIES_MAX, OmReply, OmRequest, Rejection, VersionName};
 use wire::operator::{
-    DamagedKeyDeleted, DamagedRow, DamagedRows, DeleteDamagedKey, KeyBlocks, LifecycleStatus, OmOverview,
-    PAGE_MAX, TimeConfirmed, WhereKey,
+    ClockReport, ConfirmTime, DamagedKeyDeleted, DamagedRow, DamagedRows, DeleteDamagedKey, KeyBlocks,
+    LifecycleStatus, OmOverview, PAGE_MAX, TimeConfirmed, WhereKey,
 };
 use wire::status::{Failure, Status};
 
+use crate::clock_report;
 use crate::command::Command;
 use crate::schema::{LOAN, SESSION, SessionRow, TABLES, UPLOAD_ORDER, USAGE, UsageRow, VOLUME, WORK, decode};
 use crate::server::{Om, unexpected};
@@ -38,11 +39,12 @@ impl Om {
         match request {
             Q::GetOmOverview(_) => {
                 let delete_grace_ms = self.delete_grace_ms();
-                let is_clock_held = self.lock_clock().is_held();
+                let (config, lock_clock) = (self.config().clone(), self.lock_clock().clone());
+                let has_peers = self.has_peers();
                 let read = move |view: &ReadView| {
-                    // Otherwise nothing depends on the clock's past.
-                    let is_clock_held = is_clock_held && bucket::depends_on_clock(view)?;
-                    Ok(OmOverview { is_clock_held, ..overview(view, delete_grace_ms)? })
+                    let clock = clock_report::report(view, &lock_clock, has_peers)?;
+                    let is_clock_held = clock_report::awaits_confirmation(view, &config, clock)?;
+                    Ok(OmOverview { is_clock_held, ..overview(view, delete_grace_ms, clock)? })
                 };
                 self.read_many(false, read).await.map(OmReply::GetOmOverview)
             }
@@ -130,6 +132,7 @@ impl Om {
         let now_ms = confirmed.map_err(|error| {
             Failure::new(Status::Internal, format!("the time cannot be written: {error}"))
         })?;
+        self.propose_freeing(ConfirmTime {}).await?;
         tracing::info!(now_ms, "an operator confirmed the time");
         Ok(TimeConfirmed { now_ms })
     }
@@ -173,7 +176,7 @@ fn where_key(view: &ReadView, request: WhereKey) -> Result<KeyBlocks, Stop> {
     Ok(KeyBlocks { info, start, entries })
 }
 
-fn overview(view: &ReadView, delete_grace_ms: u64) -> Result<OmOverview, Stop> {
+fn overview(view: &ReadView, delete_grace_ms: u64, clock: ClockReport) -> Result<OmOverview, Stop> {
     let (deletion_backlog, deletion_oldest_ms) = deletion::backlog(view, COUNTED_MAX)?;
     let (deletion_bytes, deletion_newest_ms) = deletion::to_come_free(view, COUNTED_MAX)?;
     let mut used = UsageRow::default();
@@ -209,7 +212,9 @@ fn overview(view: &ReadView, delete_grace_ms: u64) -> Result<OmOverview, Stop> {
         default_replication: view.current()?.defaults.replication,
         delete_grace_ms: Some(delete_grace_ms),
         deletion_bytes,
-        deletion_newest_ms,
+        // A block with a date in the future does not wait for that date.
+        deletion_newest_ms: deletion_newest_ms.map(|newest_ms| newest_ms.min(clock.now_ms)),
+        clock,
         is_clock_held: false,
         gateways: gateways.into_iter().collect(),
     })

@@ -14,7 +14,7 @@ use wire::clock;
 use wire::ids::{ContainerId, LeaseId};
 use wire::scm::Lease;
 
-use crate::command::{AddLease, Command, EndLeases};
+use crate::command::{AddLease, Command, EndLeases, Stamp};
 use crate::config::OmConfig;
 use crate::prepare;
 use crate::schema::BLOCK;
@@ -91,7 +91,7 @@ impl StoppedOm {
     pub fn salvage(self) -> Result<Vec<String>, OpenError> {
         let leases = self.leases().map_err(|source| self.0.unreadable(source))?;
         let end = EndLeases { leases: leases.iter().map(|lease| lease.id).collect() };
-        self.0.salvage(Command::from(end).encode(clock::now_ms()).to_vec())
+        self.0.salvage(Command::from(end).encode(Stamp::at(clock::now_ms())).to_vec())
     }
 }
 

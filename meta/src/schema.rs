@@ -11,7 +11,7 @@
 
 use consensus::{StoreError, Table};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 use wire::block::{BlockEntry, Pipeline, Replication};
 use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
@@ -38,7 +38,7 @@ pub(crate) const VOLUME: Table = Table::new(1, "volume");
 pub(crate) const BUCKET: Table = Table::new(2, "bucket");
 /// owner (length first), bucket -> nothing. With an empty bucket name: the number of buckets.
 pub(crate) const OWNER: Table = Table::new(3, "owner");
-/// 'b', bucket id | 'v', volume -> [`UsageRow`].
+/// 'b', bucket id | 'v', volume | 'u', upload id -> [`UsageRow`].
 pub(crate) const USAGE: Table = Table::new(4, "usage");
 /// bucket id, key -> [`KeyRow`].
 pub(crate) const KEY: Table = Table::new(5, "key");
@@ -123,7 +123,7 @@ pub(crate) const TABLES: &[Table] = &[
     SHARED_WRITE,
 ];
 
-/// The latest time of any applied command.
+/// [`ClockRow`].
 pub(crate) const META_CLOCK: &[u8] = b"clock";
 /// The number of changes of users and access keys.
 pub(crate) const META_ACCESS_VERSION: &[u8] = b"access_version";
@@ -145,6 +145,26 @@ pub(crate) const META_LIFECYCLE_PAUSED: &[u8] = b"lifecycle_paused";
 pub(crate) const WORK_NOW: u8 = 0;
 /// The queue of work that waits for the delete grace, because readers may still page through its block lists.
 pub(crate) const WORK_AFTER_GRACE: u8 = 1;
+
+/// What the applied commands have said about the time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum ClockRow {
+    /// The latest time of any command, while all of them are from earlier versions.
+    Latest(UnixMs),
+    Times(Times),
+}
+
+/// See [`ClockRow`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Times {
+    /// The latest time of any command. It never goes back, because it orders versions.
+    pub(crate) order_ms: UnixMs,
+    /// No command is dated earlier.
+    pub(crate) floor_ms: UnixMs,
+    /// The latest time of any command since an operator confirmed the time.
+    pub(crate) seen_ms: UnixMs,
+}
 
 /// The settings of buckets that have none of their own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -224,16 +244,40 @@ pub(crate) struct RetiredRow {
     pub(crate) retired_ms: UnixMs,
 }
 
-/// Counters of a bucket or volume.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Counters of a bucket, a volume or an upload.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct UsageRow {
     /// Keys with a visible object.
     pub(crate) keys: i64,
     /// The bytes of these objects.
     pub(crate) bytes: i64,
-    /// All other versions. Not written if there are none, so that the bytes are the same as from former versions.
-    #[serde(default, skip_serializing_if = "VersionUsage::is_zero")]
+    /// All other versions.
+    #[serde(default)]
     pub(crate) versions: VersionUsage,
+    #[serde(default)]
+    pub(crate) uploads: UploadUsage,
+}
+
+/// Leaves out groups of zeros at the end, so that the bytes are the same as from former versions.
+impl Serialize for UsageRow {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { keys, bytes, versions, uploads } = *self;
+        if uploads != UploadUsage::default() {
+            (keys, bytes, versions, uploads).serialize(serializer)
+        } else if versions != VersionUsage::default() {
+            (keys, bytes, versions).serialize(serializer)
+        } else {
+            (keys, bytes).serialize(serializer)
+        }
+    }
+}
+
+/// Counters of unfinished uploads.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UploadUsage {
+    pub(crate) count: i64,
+    /// The bytes of their parts.
+    pub(crate) bytes: i64,
 }
 
 /// Counters of the versions in `version`.
@@ -247,12 +291,6 @@ pub(crate) struct VersionUsage {
     pub(crate) markers: i64,
 }
 
-impl VersionUsage {
-    fn is_zero(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
 impl UsageRow {
     pub(crate) fn add(&mut self, delta: &Self) {
         self.keys += delta.keys;
@@ -260,6 +298,8 @@ impl UsageRow {
         self.versions.noncurrent += delta.versions.noncurrent;
         self.versions.noncurrent_bytes += delta.versions.noncurrent_bytes;
         self.versions.markers += delta.versions.markers;
+        self.uploads.count += delta.uploads.count;
+        self.uploads.bytes += delta.uploads.bytes;
     }
 
     /// Returns what must be added to `other` to get this.
@@ -273,15 +313,34 @@ impl UsageRow {
                 noncurrent_bytes: mine.noncurrent_bytes - its.noncurrent_bytes,
                 markers: mine.markers - its.markers,
             },
+            uploads: UploadUsage {
+                count: self.uploads.count - other.uploads.count,
+                bytes: self.uploads.bytes - other.uploads.bytes,
+            },
         }
     }
 
-    /// Returns how many objects count for a quota. Delete markers do not, or a full bucket could not be emptied.
+    /// Returns the counters of `count` uploads whose parts have `bytes`.
+    pub(crate) fn of_uploads(count: i64, bytes: i64) -> Self {
+        Self { uploads: UploadUsage { count, bytes }, ..Self::default() }
+    }
+
+    /// Returns how many keys count for a quota. Delete markers do not, or a full bucket could not be emptied.
+    pub(crate) fn charged_keys(&self) -> i64 {
+        self.objects() + self.uploads.count
+    }
+
+    /// Returns how many bytes count for a quota.
+    pub(crate) fn charged_bytes(&self) -> i64 {
+        self.object_bytes() + self.uploads.bytes
+    }
+
+    /// Returns the number of objects, visible or not.
     pub(crate) fn objects(&self) -> i64 {
         self.keys + self.versions.noncurrent
     }
 
-    /// Returns how many bytes count for a quota.
+    /// Returns the bytes of these objects.
     pub(crate) fn object_bytes(&self) -> i64 {
         self.bytes + self.versions.noncurrent_bytes
     }
@@ -542,7 +601,7 @@ pub(crate) struct BlockRow {
     /// Bytes of the whole block.
     pub(crate) length: u64,
     /// Raft index of the command that committed it. A late repeat of that command is answered with it and the
-    /// time.
+    /// time in the version's place.
     pub(crate) committed_index: u64,
     pub(crate) committed_ms: UnixMs,
     /// The key for which the owner wrote the block, or for which the owning upload was created. None once the

@@ -267,14 +267,6 @@ impl Om {
         }
     }
 
-    /// No reader needs what was freed or queued before this time.
-    pub(crate) fn grace_begins_ms(&self) -> u64 {
-        if wire::planted::gc_without_grace() {
-            return u64::MAX;
-        }
-        clock::now_ms().saturating_sub(self.delete_grace_ms())
-    }
-
     /// Converts an error from reading rows into a failure, for workers.
     pub(crate) fn fault(&self, error: &StoreError) -> Failure {
         error::failure_of(self.store_error(error))
@@ -372,7 +364,8 @@ impl Om {
         priority: Priority,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<'_> {
         let started_ns = clock::steady_ns();
-        let bytes = command.encode(clock::now_ms());
+        let stamp = self.lock_clock.stamp(started_ns, command.commits_key(), || self.has_peers());
+        let bytes = command.encode(stamp);
         async move {
             let reply = self.group.propose_with(bytes, priority).await;
             let reply = reply.map_err(|error| self.propose_error(error))?;

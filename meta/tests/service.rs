@@ -641,8 +641,12 @@ async fn operators_see_namespace_keys_and_containers() {
     // A gateway can ask this before it receives the body: for a new key, for one that is replaced, and for a
     // part.
     for (name, bytes, wanted) in [("large", 11, 101), ("k", 101, 101), ("", 20, 110)] {
-        let ask =
-            |bytes| CheckQuota { bucket: bucket.clone(), key: (!name.is_empty()).then(|| key(name)), bytes };
+        let ask = |bytes| CheckQuota {
+            bucket: bucket.clone(),
+            key: (!name.is_empty()).then(|| key(name)),
+            bytes,
+            part: None,
+        };
         let refused = rejected(rig.call(ask(bytes)).await);
         assert!(
             matches!(refused, Rejection::QuotaExceeded { wanted: would, .. } if would == wanted),

@@ -192,22 +192,26 @@ pub struct VersionId {
     pub index: u64,
     /// Its position among the versions that the command committed.
     pub ordinal: u32,
+    /// The time with which its place begins, if this is not the time of its commit. They differ after a clock was set
+    /// back, because places must ascend.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub order_ms: Option<UnixMs>,
 }
 
 impl VersionId {
     /// Returns the place of a version that was committed at this time.
     pub fn at(self, time_ms: UnixMs) -> VersionOrder {
+        let time_ms = self.order_ms.unwrap_or(time_ms);
         VersionOrder { time_ms, index: self.index, ordinal: self.ordinal as u16 }
     }
 }
 
 /// The place of a version among those of its key. A newer version is greater.
 ///
-/// The time comes first, so the version of a given time is one seek away. One command can make several versions, which
-/// differ in their ordinals.
+/// One command can make several versions, which differ in their ordinals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct VersionOrder {
-    /// The time of the commit, as apply chose it. 48 bits are used.
+    /// The latest time of any command up to the commit. 48 bits are used.
     pub time_ms: UnixMs,
     /// The Raft index of the commit. 48 bits are used.
     pub index: u64,

@@ -369,16 +369,34 @@ pub struct OmOverview {
     /// When the newest of these blocks was deleted.
     #[serde(default)]
     pub deletion_newest_ms: Option<UnixMs>,
-    /// Whether object locks end later than the leader's clock says, because it has jumped forward or the leader was off
-    /// for long. This ends with [`ConfirmTime`].
+    /// Whether an object lock or a lifecycle rule waits for [`ConfirmTime`], because the leader's clock has jumped forward
+    /// or the leader was off for long.
     #[serde(default)]
     pub is_clock_held: bool,
     /// The addresses at which other nodes reach the gateways, up to [`PAGE_MAX`].
     #[serde(default)]
     pub gateways: Vec<HostPort>,
+    /// What OM has seen of the leader's clock.
+    #[serde(default)]
+    pub clock: ClockReport,
 }
 
-/// Confirms that the clock of OM's leader is right. Object locks then end by it again.
+/// The clock of OM's leader, and the times that disagree with it. [`ConfirmTime`] clears them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockReport {
+    /// What the clock says.
+    pub now_ms: UnixMs,
+    /// The time by which locks and rules are judged, if it is earlier.
+    pub judged_ms: Option<UnixMs>,
+    /// The latest time that the clock has shown, if it was set back since.
+    pub seen_ms: Option<UnixMs>,
+    /// The time that new objects get, if it is later.
+    pub floor_ms: Option<UnixMs>,
+    /// The time from which default retentions count, if it is later and a bucket has one.
+    pub retention_ms: Option<UnixMs>,
+}
+
+/// Confirms that the clock of OM's leader is right. New objects are then dated by it, and object locks end by it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmTime {}
 
@@ -562,7 +580,7 @@ pub struct VolumeInfo {
     pub created_ms: UnixMs,
     /// Its quota.
     pub quota: Quota,
-    /// The total size of its keys in bytes.
+    /// The total size of its objects and of the parts of unfinished uploads, in bytes.
     pub used_bytes: u64,
     /// The number of its buckets.
     pub buckets: u64,
@@ -643,9 +661,9 @@ pub struct HiddenUsage {
     pub noncurrent_bytes: u64,
     /// The number of delete markers.
     pub delete_markers: u64,
-    /// The number of unfinished uploads, counted up to 1,000.
+    /// The number of unfinished uploads.
     pub uploads: u64,
-    /// The total size of their parts in bytes, as far as uploads and parts were counted. It does not count for the quota.
+    /// The total size of their parts in bytes. Uploads and parts count for the quota.
     pub upload_bytes: u64,
 }
 

@@ -54,7 +54,7 @@ pub(super) enum GroupCommand {
 pub(super) enum OmCommand {
     #[command(flatten)]
     Group(GroupCommand),
-    /// Confirm that the clock of OM's leader is right, so that object locks end by it. `status` says when that is needed.
+    /// Confirm that the clock of OM's leader is right, so that it dates objects and ends locks. `status` says when that is needed.
     ConfirmTime,
     /// Set on how many datanodes new keys are stored, for the cluster or for one bucket.
     SetReplication {
@@ -135,7 +135,10 @@ pub(super) async fn run_om(screen: &Screen, command: OmCommand) -> anyhow::Resul
 async fn confirm_time(screen: &Screen) -> anyhow::Result<()> {
     let answer = screen.api.ask("POST", "/api/v1/om/confirm-time", None).await?;
     let confirmed: TimeConfirmed = read(answer.clone())?;
-    let text = format!("Object locks end by the clock of OM's leader. It says {}.", time(confirmed.now_ms));
+    let text = format!(
+        "New objects are dated and object locks end by the clock of OM's leader. It says {}.",
+        time(confirmed.now_ms)
+    );
     screen.done(&answer, &text)
 }
 
@@ -325,6 +328,7 @@ mod tests {
             deletion_bytes: 0,
             deletion_newest_ms: None,
             is_clock_held: false,
+            clock: Default::default(),
             gateways: Vec::new(),
         };
         assert_eq!(

@@ -8,7 +8,7 @@ use wire::operator::LivenessInfo;
 
 use super::Screen;
 use crate::reach::read;
-use crate::show::{count, fields, printable, replicas, size};
+use crate::show::{count, fields, printable, replicas, size, time};
 
 /// Exit code of `--check` if there are only warnings.
 const EXIT_WARNING: u8 = 10;
@@ -92,6 +92,13 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     }
     if let Some(om) = &status.om {
         lines.push(("deletion", format!("{} waiting", count(om.deletion_backlog, "freed block"))));
+        if let Some(judged_ms) = om.clock.judged_ms {
+            let (now, judged) = (time(om.clock.now_ms), time(judged_ms));
+            lines.push((
+                "clock",
+                format!("{now}; after a downtime or a jump, locks and rules go by {judged}"),
+            ));
+        }
     }
     lines
 }

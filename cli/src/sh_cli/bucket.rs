@@ -147,7 +147,7 @@ fn list_text(buckets: &[NamespaceBucket], now_ms: UnixMs) -> String {
             short_owner(&bucket.owner.0),
             bucket.keys.to_string(),
             bound(bucket.quota.count, |count| count.to_string()),
-            size(bucket.used_bytes),
+            size(bucket.used_bytes + bucket.hidden.upload_bytes),
             bound(bucket.quota.bytes, size),
             ago(bucket.created_ms, now_ms),
             source(bucket).unwrap_or_default(),
@@ -158,13 +158,13 @@ fn list_text(buckets: &[NamespaceBucket], now_ms: UnixMs) -> String {
 
 fn info_text(bucket: &NamespaceBucket) -> String {
     let hidden = &bucket.hidden;
-    let objects = bucket.keys + hidden.noncurrent;
+    let objects = bucket.keys + hidden.noncurrent + hidden.uploads;
     let mut lines = vec![
         ("bucket", format!("/{}/{}", bucket.volume, bucket.name)),
         ("owner", bucket.owner.0.clone()),
         ("created", time(bucket.created_ms)),
         ("objects", used(objects.to_string(), bucket.quota.count.map(|count| count.to_string()))),
-        ("space", used(size(bucket.used_bytes), bucket.quota.bytes.map(size))),
+        ("space", used(size(bucket.used_bytes + bucket.hidden.upload_bytes), bucket.quota.bytes.map(size))),
         ("replication", bucket.replication.map_or_else(|| "the cluster's default".to_owned(), replicas)),
     ];
     for (name, count, bytes) in [

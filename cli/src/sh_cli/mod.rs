@@ -74,10 +74,10 @@ fn parts<const N: usize>(address: &str) -> anyhow::Result<[String; N]> {
 /// Quotas on the command line, with Ozone's names.
 #[derive(Debug, Clone, Copy, Args)]
 struct QuotaArgs {
-    /// Quota of bytes in keys, before replication: 10GiB, 5TiB.
+    /// Quota of bytes in keys and parts of uploads, before replication: 10GiB, 5TiB.
     #[arg(long, value_name = "SIZE", visible_alias = "quota")]
     space_quota: Option<Size>,
-    /// Quota of keys in a bucket, or of buckets in a volume.
+    /// Quota of keys and unfinished uploads in a bucket, or of buckets in a volume.
     #[arg(long, value_name = "COUNT")]
     namespace_quota: Option<u64>,
 }

@@ -25,6 +25,7 @@ use futures_util::StreamExt;
 use md5::{Digest, Md5};
 use wire::block::Replication;
 use wire::checksum::{Checksum, ChecksumAlgorithm};
+use wire::ids::WriteId;
 use wire::limits::{CHUNK_BYTES, PUT_BYTES_MAX};
 use wire::names::KeyName;
 use wire::om::{CheckQuota, DataKey};
@@ -86,22 +87,38 @@ fn body_limit(context: &RequestContext) -> u64 {
     if context.caller.payload().is_chunked() { PUT_BYTES_MAX + PUT_BYTES_MAX / 16 } else { PUT_BYTES_MAX }
 }
 
-/// Refuses a body that would exceed a quota before any of it is read. So a client that waits for
+/// What a body takes the place of, if it exists.
+#[derive(Clone, Copy)]
+pub(crate) enum Replaced<'a> {
+    Key(&'a KeyName),
+    /// A part of an upload, by its number.
+    Part(WriteId, u32),
+}
+
+/// Refuses a long body that would exceed a quota before any of it is read. So a client that waits for
 /// `100 Continue` need not send it. The commit checks the quota again.
-async fn check_quota(
+pub(crate) async fn check_quota(
     context: &RequestContext,
-    replaced: Option<&KeyName>,
+    replaced: Replaced<'_>,
     bytes: u64,
 ) -> Result<(), S3Error> {
+    if bytes < QUOTA_ASKED_BYTES {
+        return Ok(());
+    }
+
+    let (key, part) = match replaced {
+        Replaced::Key(key) => (Some(key), None),
+        Replaced::Part(upload, part) => (None, Some((upload, part))),
+    };
     let session = &context.gateway.session;
     let ask = |bucket: Bucket| async move {
-        session.call(CheckQuota { bucket: bucket.reference, key: replaced.cloned(), bytes }).await
+        session.call(CheckQuota { bucket: bucket.reference, key: key.cloned(), bytes, part }).await
     };
     context.with_bucket(ask).await
 }
 
 /// Stores the body, encrypted if there is a `data_key`. `wanted` is the checksum algorithm of its upload, for a
-/// request that names none. `replaced` is the key that the body is for, or None for a part.
+/// request that names none.
 pub(crate) async fn store(
     context: &RequestContext,
     source: Source,
@@ -109,13 +126,13 @@ pub(crate) async fn store(
     wanted: Option<ChecksumAlgorithm>,
     replication: Replication,
     data_key: Option<&DataKey>,
-    replaced: Option<&KeyName>,
+    replaced: Replaced<'_>,
 ) -> Result<StoredBody, S3Error> {
     let mut body = RequestBody::open(context, source)?;
     if let Some(length) = body.length().filter(|length| *length > PUT_BYTES_MAX) {
         return Err(S3Error::entity_too_large(length, PUT_BYTES_MAX));
     }
-    if let Some(length) = body.length().filter(|length| *length >= QUOTA_ASKED_BYTES) {
+    if let Some(length) = body.length() {
         check_quota(context, replaced, length).await?;
     }
     let payload = context.caller.payload();

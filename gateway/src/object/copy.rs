@@ -493,6 +493,7 @@ async fn copy_bytes(
 ) -> Result<Committed, S3Error> {
     let info = found.info.clone();
     let size = info.head.size;
+    store::check_quota(context, store::Replaced::Key(context.key()?), size).await?;
     let algorithm = wanted.algorithm.or(info.head.checksum.map(|(algorithm, _)| algorithm));
     let (data_key, encryption) =
         encryption::new_key(context, wanted.encryption_of_copy(&info).as_ref()).await?.unzip();

@@ -38,8 +38,9 @@ pub(crate) async fn upload_part(context: &Arc<RequestContext>, source: Source) -
     check_algorithm(&claims, asked)?;
     let data_key = open_upload(context, upload.encryption.as_ref()).await?;
 
-    let body =
-        store::store(context, source, &claims, asked, upload.replication, data_key.as_ref(), None).await?;
+    let replaced = store::Replaced::Part(upload_id, part);
+    let body = store::store(context, source, &claims, asked, upload.replication, data_key.as_ref(), replaced)
+        .await?;
     let etag = Etag::whole(body.md5);
     let (checksums, algorithm) = commit_part(context.clone(), upload_id, part, body).await?;
 
@@ -83,6 +84,7 @@ pub(crate) async fn upload_part_copy(context: &Arc<RequestContext>, body: Source
         return Err(S3Error::entity_too_large(bytes.end - bytes.start, PUT_BYTES_MAX));
     }
     let length = bytes.end - bytes.start;
+    store::check_quota(context, store::Replaced::Part(upload_id, part), length).await?;
     let info = found.info.clone();
     let source_key = open_source(context, &info).await?;
     let stream = open_stream(context, bucket.reference.clone(), found, bytes, source_key.as_ref(), true);

@@ -90,7 +90,8 @@ pub(crate) async fn store_object(
     attributes.encryption = encryption;
 
     let (data_key, key) = (data_key.as_ref(), context.key()?);
-    let body = store::store(context, source, &claims, None, replication, data_key, Some(key)).await?;
+    let body = store::store(context, source, &claims, None, replication, data_key, store::Replaced::Key(key))
+        .await?;
 
     let new = NewKey { condition, storage_class, replication, attributes, settings, acl };
     commit_object(context, body, new).await

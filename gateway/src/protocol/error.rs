@@ -377,8 +377,12 @@ impl From<Rejection> for S3Error {
             Rejection::Invalid(message) => Self::invalid_request(message),
             // S3 has no quotas. This is the code and status that Ozone and Ceph send.
             Rejection::QuotaExceeded { of, unit, limit, wanted } => {
+                let hint = match unit {
+                    wire::om::QuotaUnit::Buckets => "",
+                    _ => " Older versions and unfinished multipart uploads count too.",
+                };
                 let message = format!(
-                    "The quota of {of} is {limit} {}, this request would make it {wanted}. Nothing was stored.",
+                    "The quota of {of} is {limit} {}, this request would make it {wanted}. Nothing was stored.{hint}",
                     unit.name()
                 );
                 Self::new("QuotaExceeded", StatusCode::FORBIDDEN, message)

@@ -23,25 +23,26 @@ use crate::schema::{
     BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, DELETED, DeletedRow, block_ref_row_key, encode,
     ordinal_row_key,
 };
-use crate::state::{RowsExt, Txn, end_of};
+use crate::state::{Bucket, RowsExt, Txn, end_of};
 
 /// Makes a write the owner of blocks that have left their loan.
 pub(crate) fn own(
     txn: &mut Txn<'_, '_>,
     entries: &[BlockEntry],
     owner: WriteId,
-    bucket: BucketId,
+    bucket: &Bucket,
     key: &KeyName,
 ) -> Result<(), StoreError> {
+    let committed_ms = txn.key_version(bucket).at(txn.now_ms).time_ms;
     for entry in entries {
         let row = BlockRow {
             state: BlockState::Owned,
             owner,
-            bucket,
+            bucket: bucket.id,
             references: 1,
             length: entry.block_length,
             committed_index: txn.index,
-            committed_ms: txn.now_ms,
+            committed_ms,
             key: Some(key.clone()),
         };
         txn.put(BLOCK, &entry.block.to_row_key(), &row)?;

@@ -20,19 +20,19 @@ use wire::ids::BucketId;
 use wire::limits::BUCKETS_PER_OWNER_MAX;
 use wire::names::{BucketName, S3_VOLUME, VolumeName};
 use wire::om::{
-    BucketInfo, BucketPage, BucketRef, BucketSettings, CreateBucket, DeleteBucket, GetBucket, LIFECYCLE,
-    ListBuckets, NewBucketOptions, ObjectLock, Rejection, SetBucketVersioning, SetObjectLock, UserId,
-    Versioning,
+    BucketInfo, BucketPage, BucketRef, BucketSettings, CreateBucket, DeleteBucket, GetBucket, ListBuckets,
+    NewBucketOptions, ObjectLock, Rejection, SetBucketVersioning, SetObjectLock, UserId, Versioning,
 };
 use wire::operator::{Quota, SetDefaultReplication};
 use wire::version_id::VersionIdKey;
 
 use crate::schema::{
     BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_VERSION_ID_KEY, OWNER, UPLOAD,
-    VERSION, Work, bucket_of_row_key, bucket_row_key, decode, owner_row_key,
+    VERSION, Work, bucket_of_row_key, bucket_row_key, owner_row_key,
 };
 use crate::state::{
-    Bucket, Current, Reply, RowsExt, Stop, Txn, access, after, bucket_config, end_of, volume, work,
+    Bucket, Current, Reply, RowsExt, Stop, Txn, access, after, bucket_config, end_of, upload_usage, volume,
+    work,
 };
 
 /// Maximum number of links that are followed one after the other.
@@ -240,6 +240,8 @@ pub(crate) fn remove(
         txn.delete(BUCKET_ID, &prefix)?;
         bucket_config::delete_all(txn, row)?;
         if !is_empty_range(txn, UPLOAD, &prefix)? {
+            let (bucket, _) = resolve(txn, volume.clone(), name.clone())?;
+            upload_usage::end_all(txn, &bucket)?;
             work::queue(txn, Work::Uploads { bucket: row.id })?;
         }
     }
@@ -336,17 +338,6 @@ pub(crate) fn count(rows: &impl Rows, count_max: usize) -> Result<usize, StoreEr
         Ok(if count == count_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     Ok(count)
-}
-
-/// Whether a clock that is ahead could do harm: some bucket has object locks or lifecycle rules.
-pub(crate) fn depends_on_clock(rows: &impl Rows) -> Result<bool, StoreError> {
-    let mut depends = false;
-    rows.scan_readable(BUCKET, &[], None, &mut |row_key, value| {
-        let settings = decode::<BucketRow>(BUCKET, row_key, value)?.settings;
-        depends = settings.lock.is_some() || settings.documents.contains(&LIFECYCLE);
-        Ok(if depends { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    })?;
-    Ok(depends)
 }
 
 fn owned_count(rows: &impl Rows, owner: &UserId) -> Result<u64, StoreError> {

@@ -23,13 +23,13 @@ pub(crate) fn copy(txn: &mut Txn<'_, '_>, command: CopyKey) -> Result<Reply, Sto
     }
     let tags = tags.unwrap_or_else(|| source.rest.state.settings.tags.clone());
     let settings =
-        lock::settings_of_new(&bucket, KeySettings { tags, retention, legal_hold, acl }, txn.now_ms)?;
+        lock::settings_of_new(&bucket, KeySettings { tags, retention, legal_hold, acl }, txn.retention_ms)?;
     let is_itself = source_bucket.id == bucket.id && command.source_key == command.key;
     // An older version comes back as it was stored, so that this costs no bytes.
     let is_restored =
         is_itself && source_name.is_some() && source.head.storage_class == command.storage_class;
     let replication = if is_restored { source.rest.replication } else { command.replication };
-    let version = txn.version();
+    let version = txn.key_version(&bucket);
     let condition = command.condition;
     version::replace_current(txn, &bucket, &command.key, Cause::Copy, condition, |txn| {
         if source.rest.replication != replication && source.head.size > 0 {

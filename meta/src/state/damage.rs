@@ -107,7 +107,8 @@ pub(crate) fn look(
         let counted = unless_damaged(rows.row::<UsageRow>(USAGE, &bucket_usage_key(bucket.id)))?;
         let counted = counted.map(Option::unwrap_or_default);
         let actual = version::count_readable(rows, bucket.id)?;
-        command.versions.usage = counted.map(|counted| actual.minus(&counted));
+        command.versions.usage =
+            counted.map(|counted| UsageRow { uploads: counted.uploads, ..actual }.minus(&counted));
     }
     let has_lock = bucket.lock.is_some();
     for (write_id, count) in writes {

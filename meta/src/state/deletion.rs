@@ -13,7 +13,7 @@
 //! on what only this replica cannot read.
 //!
 //! Not here: the length of the grace. It is a setting of the leader, so the command contains the resulting
-//! time.
+//! time and index.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -28,6 +28,7 @@ use crate::schema::{
     BLOCK, BlockRow, BlockState, DELETED, Data, DeletedRow, HandoverRow, META, META_HANDOVER,
     META_HANDOVER_BATCH, Work, decode,
 };
+use crate::state::time::Cutoff;
 use crate::state::{Reply, RowsExt, Txn, after, block, work};
 
 /// Maximum number of blocks in a batch. The command that finishes it writes two rows for each.
@@ -77,7 +78,8 @@ pub(crate) fn begin_handover(txn: &mut Txn<'_, '_>, command: &BeginHandover) -> 
     }
     let count_max = command.count_max.min(HANDOVER_BLOCKS_MAX) as usize;
     let due = rows_but(txn, None, &command.skip, count_max)?;
-    let Some((last, _)) = due.iter().take_while(|(_, row)| row.freed_ms < command.freed_before_ms).last()
+    let grace = Cutoff { before_ms: command.freed_before_ms, until_index: command.freed_until_index };
+    let Some((last, _)) = due.iter().take_while(|(row_key, row)| grace.covers(row_key, row.freed_ms)).last()
     else {
         return Ok(Reply::Handover(None));
     };
@@ -194,11 +196,11 @@ pub(crate) fn to_come_free(rows: &impl Rows, count_max: usize) -> Result<(u64, O
 
 /// Returns None if no batch is in progress and no freed block has waited long enough. Otherwise returns the
 /// keys of damaged rows before the end of the next batch. A batch in progress gives an empty list.
-pub(crate) fn due(rows: &impl Rows, freed_before_ms: u64) -> Result<Option<Vec<Vec<u8>>>, StoreError> {
+pub(crate) fn due(rows: &impl Rows, grace: Cutoff) -> Result<Option<Vec<Vec<u8>>>, StoreError> {
     if rows.contains(META, META_HANDOVER)? {
         return Ok(Some(Vec::new()));
     }
     let next = rows.readable_rows::<DeletedRow>(DELETED, &[], None, HANDOVER_BLOCKS_MAX as usize)?;
-    let is_due = next.rows.first().is_some_and(|(_, row)| row.freed_ms < freed_before_ms);
+    let is_due = next.rows.first().is_some_and(|(row_key, row)| grace.covers(row_key, row.freed_ms));
     Ok(is_due.then_some(next.damaged))
 }

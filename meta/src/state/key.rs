@@ -85,12 +85,12 @@ pub(crate) fn commit(txn: &mut Txn<'_, '_>, command: CommitKey) -> Result<Reply,
         Taken::Now(loans) => loans,
         Taken::Earlier(reply) => return Ok(reply),
     };
-    let version = txn.version();
+    let version = txn.key_version(&bucket);
     let condition = command.condition;
-    let settings = lock::settings_of_new(&bucket, command.settings, txn.now_ms)?;
+    let settings = lock::settings_of_new(&bucket, command.settings, txn.retention_ms)?;
     version::replace_current(txn, &bucket, &command.key, Cause::Put, condition, |txn| {
         loans.store(txn)?;
-        block::own(txn, &command.blocks, write_id, bucket.id, &command.key)?;
+        block::own(txn, &command.blocks, write_id, &bucket, &command.key)?;
         let data = layout::store(txn, write_id, command.blocks.into_iter())?;
         Ok(Some(KeyRow {
             head: KeyHead {

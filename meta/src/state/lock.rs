@@ -9,8 +9,8 @@ use wire::om::{KeySettings, Rejection, Retention, RetentionMode};
 
 use crate::state::Bucket;
 
-/// Returns the time by which retentions are judged: that of the leader, which may be earlier than OM's. OM's time never goes
-/// back, so a clock that was ahead once would otherwise end all retentions early from then on.
+/// Returns the time by which retentions are judged: that of the leader, which may be earlier than OM's. A clock that is
+/// ahead would otherwise end retentions early.
 pub(crate) fn time(now_ms: UnixMs, judged_ms: Option<UnixMs>) -> UnixMs {
     judged_ms.map_or(now_ms, |judged_ms| judged_ms.min(now_ms))
 }

@@ -10,7 +10,7 @@
 //! Invariants:
 //! * A command that is rejected leaves no row but its stored reply.
 //! * A command writes at most `COMMAND_ROWS_MAX` rows. Larger work is queued (see `work`).
-//! * Time never goes back. It is the latest time of all applied commands.
+//! * The places of versions ascend, even if the time goes back (see `time`).
 //!
 //! Not here: who proposes commands (see `server` and `worker`), answers to reads (see `answer`, which uses
 //! the same functions).
@@ -37,6 +37,8 @@ pub(crate) mod namespace;
 mod restored;
 pub(crate) mod session;
 pub(crate) mod settings;
+pub(crate) mod time;
+pub(crate) mod upload_usage;
 pub(crate) mod usage;
 pub(crate) mod version;
 pub(crate) mod version_listing;
@@ -64,8 +66,8 @@ use wire::operator::Quota;
 
 use crate::command::Command;
 use crate::schema::{
-    self, DefaultsRow, HandoverRow, META, META_ACCESS_VERSION, META_CLOCK, META_DEFAULTS, TABLES, decode,
-    encode,
+    self, ClockRow, DefaultsRow, HandoverRow, META, META_ACCESS_VERSION, META_CLOCK, META_DEFAULTS, TABLES,
+    decode, encode,
 };
 use crate::state::usage::UsageDeltas;
 
@@ -289,6 +291,12 @@ pub(crate) struct Txn<'a, 'b> {
     pub(crate) index: u64,
     /// Its time.
     pub(crate) now_ms: UnixMs,
+    /// The time from which a default retention counts. It is later than `now_ms` while the clock is behind.
+    pub(crate) retention_ms: UnixMs,
+    /// The latest time of any command.
+    order_ms: UnixMs,
+    /// Whether a version of this program logged it that did not count uploads.
+    is_legacy: bool,
     /// What calls are checked against.
     pub(crate) current: Current,
     /// Changes of the counters by earlier commands that are not written to their rows yet.
@@ -338,7 +346,13 @@ impl Txn<'_, '_> {
 
     /// Returns the version that this command creates.
     pub(crate) fn version(&self) -> VersionId {
-        VersionId { index: self.index, ordinal: 0 }
+        VersionId { index: self.index, ordinal: 0, order_ms: None }
+    }
+
+    /// Returns the version that this command gives a key. It sorts above all earlier ones.
+    pub(crate) fn key_version(&self, bucket: &Bucket) -> VersionId {
+        let needs_order = bucket.versioning.is_some() && self.order_ms > self.now_ms;
+        VersionId { order_ms: needs_order.then_some(self.order_ms), ..self.version() }
     }
 }
 
@@ -371,7 +385,7 @@ impl Rows for Txn<'_, '_> {
 /// OM's state machine. Its fields are copies of rows, and changes that `finish_batch` writes to rows.
 #[derive(Default)]
 pub(crate) struct OmState {
-    clock_ms: UnixMs,
+    clock: ClockRow,
     clock_is_dirty: bool,
     current: Current,
     usage: UsageDeltas,
@@ -382,17 +396,24 @@ impl StateMachine for OmState {
     const TABLES: &'static [Table] = TABLES;
 
     fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Reply, StoreError> {
-        let (now_ms, command) = Command::decode(entry.command).unwrap_or_else(|| {
+        let (stamp, command) = Command::decode(entry.command).unwrap_or_else(|| {
             panic!("command {} of the log was written by a newer version of this program", entry.index)
         });
-        if now_ms > self.clock_ms {
-            self.clock_ms = now_ms;
-            self.clock_is_dirty = true;
+
+        let before = self.clock;
+        let now_ms = self.clock.advance(stamp);
+        if let Command::ConfirmTime(_) = command {
+            self.clock.confirm(stamp.wall_ms);
         }
+        self.clock_is_dirty |= self.clock != before;
+
         let mut txn = Txn {
             batch,
             index: entry.index,
-            now_ms: self.clock_ms,
+            now_ms,
+            retention_ms: now_ms.max(stamp.floors.unwrap_or_default().retention_ms),
+            order_ms: self.clock.times().order_ms,
+            is_legacy: stamp.floors.is_none(),
             current: self.current,
             pending: &self.usage,
             usage: UsageDeltas::default(),
@@ -409,7 +430,7 @@ impl StateMachine for OmState {
 
     fn finish_batch(&mut self, batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
         if self.clock_is_dirty {
-            usage::unless_damaged(batch.put(META, META_CLOCK, &encode(&self.clock_ms)))?;
+            usage::unless_damaged(batch.put(META, META_CLOCK, &encode(&self.clock)))?;
             self.clock_is_dirty = false;
         }
         self.usage.write(batch)
@@ -421,7 +442,7 @@ impl StateMachine for OmState {
 
     fn recovered(&mut self, view: &ReadView) -> Result<(), StoreError> {
         *self = Self {
-            clock_ms: view.row(META, META_CLOCK)?.unwrap_or(0),
+            clock: view.row(META, META_CLOCK)?.unwrap_or_default(),
             clock_is_dirty: false,
             current: view.current()?,
             // Changes that were not written were undone together with their commands.
@@ -446,6 +467,9 @@ fn run(txn: &mut Txn<'_, '_>, command: Command) -> Result<Reply, StoreError> {
         Command::BeginHandover(body) => deletion::begin_handover(txn, &body),
         Command::FinishHandover(body) => deletion::finish_handover(txn, &body),
         Command::ExpireUploads(body) => multipart::expire_completed(txn, &body),
+        Command::CountUploads(body) => settled(txn, |txn| upload_usage::count_earlier(txn, &body)),
+        // It changes only the clock.
+        Command::ConfirmTime(_) => Ok(Reply::Done),
         Command::PutUser(body) => access::put_user(txn, body),
         Command::RetainAccessKeys(body) => access::retain(txn, &body.access_keys),
         Command::CreateBucket(body) => in_session(txn, body.context, |txn| bucket::create(txn, body)),

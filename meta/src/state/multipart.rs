@@ -33,13 +33,13 @@ use wire::om::{
 use crate::command::ExpireUploads;
 use crate::schema::{
     KeyRest, KeyRow, KeyState, PART, PartRow, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER, UploadDoneRow, UploadRow,
-    UsageRow, Work, decode, part_row_key, upload_order_row_key, upload_row_key,
+    Work, decode, part_row_key, upload_order_row_key, upload_row_key,
 };
 use crate::state::checksum::{PartSums, combine, etag_of, value_of};
 use crate::state::key::Taken;
 use crate::state::version::{self, Cause};
 use crate::state::{
-    Reply, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock, usage, work,
+    Reply, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock, upload_usage, work,
 };
 
 /// Maximum number of completed uploads that one command forgets. Each takes two rows.
@@ -65,8 +65,9 @@ pub(crate) fn get(
 pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateUpload) -> Result<Reply, Stop> {
     let bucket = bucket::check(txn, txn.current, &command.bucket)?;
     // Refuse what Complete would refuse. The default retention is added then.
-    lock::settings_of_new(&bucket, command.options.settings.clone(), txn.now_ms)?;
+    lock::settings_of_new(&bucket, command.options.settings.clone(), txn.retention_ms)?;
     let upload = command.context.write_id();
+    upload_usage::begin(txn, &bucket, &command.key, upload)?;
     let row = UploadRow {
         key: command.key,
         created_index: txn.index,
@@ -100,11 +101,10 @@ pub(crate) fn commit_part(txn: &mut Txn<'_, '_>, command: CommitPart) -> Result<
     };
     let row_key = part_row_key(command.upload, command.part);
     let old = txn.row::<PartRow>(PART, &row_key)?;
-    // Parts do not count towards the quota. But if a part alone exceeds it, refuse it now, before more are
-    // sent.
-    usage::check_quota(txn, &bucket, UsageRow { bytes: command.size as i64, ..UsageRow::default() })?;
+    let old_size = old.as_ref().map_or(0, |old| old.size);
+    upload_usage::replace_part(txn, &bucket, command.upload, old_size, command.size)?;
     loans.store(txn)?;
-    block::own(txn, &command.blocks, command.upload, bucket.id, &command.key)?;
+    block::own(txn, &command.blocks, command.upload, &bucket, &command.key)?;
     let row = PartRow {
         size: command.size,
         etag: command.etag,
@@ -138,7 +138,7 @@ pub(crate) fn complete(txn: &mut Txn<'_, '_>, command: &CompleteUpload) -> Resul
     let size = parts.iter().map(|(_, row)| row.size).sum();
     check_expected(command, size, &sums)?;
 
-    let version = txn.version();
+    let version = txn.key_version(&bucket);
     let checksums = object_checksums(upload.checksum, &sums);
     let wanted = upload.checksum.map_or(ChecksumAlgorithm::Crc64Nvme, |(algorithm, _)| algorithm);
     let completed = UploadCompleted {
@@ -148,7 +148,8 @@ pub(crate) fn complete(txn: &mut Txn<'_, '_>, command: &CompleteUpload) -> Resul
         size,
         version_name: bucket.is_versioning_enabled().then(|| VersionName::Id(version.at(txn.now_ms))),
     };
-    let settings = lock::settings_of_new(&bucket, upload.options.settings.clone(), txn.now_ms)?;
+    let settings = lock::settings_of_new(&bucket, upload.options.settings.clone(), txn.retention_ms)?;
+    upload_usage::end(txn, &bucket, command.upload)?;
     version::replace_current(txn, &bucket, &command.key, Cause::Complete, command.condition, |txn| {
         let blocks = parts.iter().flat_map(|(_, row)| row.blocks.iter().copied());
         let data = layout::store(txn, command.upload, blocks)?;
@@ -378,6 +379,7 @@ pub(crate) fn runs_contain(runs: &[(u32, u32)], number: u32) -> bool {
 pub(crate) fn abort(txn: &mut Txn<'_, '_>, command: &AbortUpload) -> Result<Reply, Stop> {
     let bucket = bucket::check(txn, txn.current, &command.bucket)?;
     let row = get(txn, bucket.id, &command.key, command.upload)?;
+    upload_usage::end(txn, &bucket, command.upload)?;
     drop_upload(txn, bucket.id, command.upload, &row)?;
     Ok(Reply::Done)
 }

@@ -18,16 +18,14 @@ use wire::operator::{
 
 use crate::schema::{
     ACCESS, ACCESS_USER, BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow,
-    BlockState, BucketRow, KEY, NULL_VERSION, PART, PartRow, UPLOAD, UPLOAD_ORDER, UserRow, VERSION,
-    access_row_key, bucket_of_row_key, bucket_row_key, corrupt, decode,
+    BlockState, BucketRow, KEY, NULL_VERSION, UPLOAD, UPLOAD_ORDER, UserRow, VERSION, access_row_key,
+    bucket_of_row_key, bucket_row_key, corrupt, decode,
 };
 use crate::state::usage::{self, bucket_usage_key};
 use crate::state::{Reply, RowsExt, Stop, Txn, after, bucket, end_of, listing, volume};
 
 /// Maximum number of further owners of a block that are shown. Any number of copies can share a block.
 const OWNERS_SHOWN_MAX: usize = 16;
-/// Maximum number of unfinished uploads, and of their parts, that are counted for a bucket.
-const UPLOADS_COUNTED_MAX: usize = 1000;
 
 pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateNamespaceBucket) -> Result<Reply, Stop> {
     let CreateNamespaceBucket { volume, name, owner, quota, source } = command;
@@ -119,13 +117,12 @@ fn shown(
         Err(fault) => return Err(fault),
     };
     let used = usage::read(rows, &bucket_usage_key(source.id))?;
-    let (uploads, upload_bytes) = unfinished_uploads(rows, source.id)?;
     let hidden = HiddenUsage {
         noncurrent: used.versions.noncurrent.max(0) as u64,
         noncurrent_bytes: used.versions.noncurrent_bytes.max(0) as u64,
         delete_markers: used.versions.markers.max(0) as u64,
-        uploads,
-        upload_bytes,
+        uploads: used.uploads.count.max(0) as u64,
+        upload_bytes: used.uploads.bytes.max(0) as u64,
     };
     Ok(NamespaceBucket {
         volume: volume.as_str().to_owned(),
@@ -139,32 +136,6 @@ fn shown(
         source: row.source.map(|(volume, name)| (volume.as_str().to_owned(), name)),
         hidden,
     })
-}
-
-/// Returns the number of a bucket's unfinished uploads and the bytes of their parts, both up to a limit.
-fn unfinished_uploads(rows: &impl Rows, bucket: BucketId) -> Result<(u64, u64), StoreError> {
-    let prefix = bucket.to_be_bytes();
-    let mut uploads: Vec<[u8; 16]> = Vec::new();
-    rows.scan_readable(UPLOAD_ORDER, &prefix, Some(&end_of(&prefix)), &mut |_, value| {
-        uploads.extend(value.first_chunk().copied());
-        Ok(if uploads.len() == UPLOADS_COUNTED_MAX {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        })
-    })?;
-    let (mut bytes, mut parts) = (0, 0);
-    for upload in &uploads {
-        rows.scan_readable(PART, upload, Some(&end_of(upload)), &mut |row_key, value| {
-            bytes += decode::<PartRow>(PART, row_key, value)?.size;
-            parts += 1;
-            Ok(if parts >= UPLOADS_COUNTED_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-        })?;
-        if parts >= UPLOADS_COUNTED_MAX {
-            break;
-        }
-    }
-    Ok((uploads.len() as u64, bytes))
 }
 
 /// Answers `ListContainerKeys` from a range of the `block` table. All shown owners of a block are on one

@@ -68,10 +68,13 @@ pub(crate) fn read(rows: &impl Rows, row_key: &[u8]) -> Result<UsageRow, StoreEr
     Ok(rows.row(USAGE, row_key)?.unwrap_or_default())
 }
 
-/// Refuses a change that would exceed a quota of the bucket or its volume. A change that adds neither keys
-/// nor bytes always passes.
-pub(crate) fn check_quota(txn: &Txn<'_, '_>, bucket: &Bucket, delta: UsageRow) -> Result<(), Stop> {
-    check_bounds(txn, bucket, delta, |row_key| current(txn, row_key))
+/// Refuses a change that would exceed a quota of the bucket or its volume. A command that adds neither keys
+/// nor bytes in all always passes, such as the one that makes an object of an upload.
+pub(crate) fn check_quota(txn: &Txn<'_, '_>, bucket: &Bucket, mut delta: UsageRow) -> Result<(), Stop> {
+    if !txn.usage.deltas.is_empty() {
+        delta.add(&txn.usage.of(&bucket_usage_key(bucket.id)));
+    }
+    check_bounds(txn, bucket, delta, |row_key| before_command(txn, row_key))
 }
 
 /// Like [`check_quota`], but gets the counters from `current`, by their row keys.
@@ -81,29 +84,28 @@ pub(crate) fn check_bounds(
     delta: UsageRow,
     current: impl Fn(&[u8]) -> Result<UsageRow, StoreError>,
 ) -> Result<(), Stop> {
-    if delta.object_bytes() <= 0 && delta.objects() <= 0 {
+    if delta.charged_bytes() <= 0 && delta.charged_keys() <= 0 {
         return Ok(());
     }
     let volume_bytes = volume::quota(rows, &bucket.volume)?.bytes;
     if bucket.quota != Quota::default() {
         let of = || format!("bucket {}", bucket.name);
         let now = current(&bucket_usage_key(bucket.id))?;
-        check_bound(of, QuotaUnit::Bytes, bucket.quota.bytes, now.object_bytes(), delta.object_bytes())?;
-        check_bound(of, QuotaUnit::Keys, bucket.quota.count, now.objects(), delta.objects())?;
+        check_bound(of, QuotaUnit::Bytes, bucket.quota.bytes, now.charged_bytes(), delta.charged_bytes())?;
+        check_bound(of, QuotaUnit::Keys, bucket.quota.count, now.charged_keys(), delta.charged_keys())?;
     }
     if volume_bytes.is_some() {
         let now = current(&volume_usage_key(bucket.volume.as_str()))?;
         let of = || format!("volume {}", bucket.volume);
-        check_bound(of, QuotaUnit::Bytes, volume_bytes, now.object_bytes(), delta.object_bytes())?;
+        check_bound(of, QuotaUnit::Bytes, volume_bytes, now.charged_bytes(), delta.charged_bytes())?;
     }
     Ok(())
 }
 
-/// Returns the counters: their row, plus the changes of this batch and of this command.
-fn current(txn: &Txn<'_, '_>, row_key: &[u8]) -> Result<UsageRow, StoreError> {
+/// Returns the counters: their row, plus the changes by earlier commands of this batch.
+pub(super) fn before_command(txn: &Txn<'_, '_>, row_key: &[u8]) -> Result<UsageRow, StoreError> {
     let mut row = read(txn, row_key)?;
     row.add(&txn.pending.of(row_key));
-    row.add(&txn.usage.of(row_key));
     Ok(row)
 }
 

@@ -62,6 +62,16 @@ pub(crate) fn current(
     }
 }
 
+/// Returns the visible object of a key if a write would remove it. Versions with an id stay.
+pub(crate) fn replaced(
+    rows: &impl Rows,
+    bucket: &Bucket,
+    key: &KeyName,
+) -> Result<Option<KeyRow>, StoreError> {
+    let old = current(rows, bucket.id, key)?;
+    Ok(old.filter(|old| !bucket.is_versioning_enabled() && old.head.version.is_none()))
+}
+
 /// Where the row of a version is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Place {
@@ -310,7 +320,7 @@ fn add_version(
                 txn.delete(KEY, &row_key)?;
             }
             // Several markers of one command differ in their ordinals.
-            let version = VersionId { index: txn.index, ordinal: txn.next_ordinal() };
+            let version = VersionId { ordinal: txn.next_ordinal(), ..txn.key_version(bucket) };
             let marker = DeleteMarker {
                 owner: by,
                 modified_ms: txn.now_ms,

@@ -124,7 +124,8 @@ pub(crate) fn list(rows: &impl Rows, request: &ListVolumes) -> Result<Vec<Volume
     for name in names {
         if let Some(row) = get(rows, &name)? {
             volumes.push(VolumeInfo {
-                used_bytes: usage::read(rows, &volume_usage_key(name.as_str()))?.object_bytes().max(0) as u64,
+                used_bytes: usage::read(rows, &volume_usage_key(name.as_str()))?.charged_bytes().max(0)
+                    as u64,
                 name: name.as_str().to_owned(),
                 owner: row.owner,
                 created_ms: row.created_ms,

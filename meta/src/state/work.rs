@@ -13,10 +13,12 @@ use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, SessionId, WriteId};
 
 use crate::schema::{
-    LAYOUT, LOAN, LOAN_SESSION, LoanRow, PART, PartRow, UPLOAD, UploadRow, WORK, WORK_AFTER_GRACE, WORK_NOW,
-    Work, WorkRow, corrupt, decode, encode, layout_row_key, pair, work_row_key,
+    LAYOUT, LOAN, LOAN_SESSION, LoanRow, PART, PartRow, UPLOAD, USAGE, UploadRow, WORK, WORK_AFTER_GRACE,
+    WORK_NOW, Work, WorkRow, corrupt, decode, encode, layout_row_key, pair, work_row_key,
 };
 use crate::state::loan::LOANS_ENDED_MAX;
+use crate::state::time::Cutoff;
+use crate::state::upload_usage::upload_usage_key;
 use crate::state::{
     Reply, RowsExt, Txn, after, block, deletion, end_of, layout, lease, loan, multipart, session,
 };
@@ -27,7 +29,7 @@ const STEP_BLOCKS_MAX: usize = 200;
 const STEP_ROWS_MAX: usize = 300;
 /// A step stops before a part that would take it beyond this many rows.
 const STEP_PART_ROWS_MAX: usize = 440;
-/// Maximum number of uploads that one step drops. Each takes three rows.
+/// Maximum number of uploads that one step drops. Each takes four rows.
 const STEP_UPLOADS_MAX: usize = 100;
 
 /// Queues work that can be done at once.
@@ -49,7 +51,7 @@ fn queue_in(txn: &mut Txn<'_, '_>, queue: u8, work: Work) -> Result<(), StoreErr
 /// Returns the row key of the next work that is due and was not given up.
 pub(crate) fn next_due(
     rows: &impl Rows,
-    queued_before_ms: u64,
+    grace: Cutoff,
     is_given_up: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Option<Vec<u8>>, StoreError> {
     if let Some((row_key, _)) = next_of(rows, &[WORK_NOW], Some(&[WORK_AFTER_GRACE]), is_given_up)? {
@@ -59,7 +61,7 @@ pub(crate) fn next_due(
         return Ok(None);
     };
     let row: WorkRow = decode(WORK, &row_key, &value)?;
-    Ok((row.queued_ms < queued_before_ms).then_some(row_key))
+    Ok(grace.covers(&row_key[1..], row.queued_ms).then_some(row_key))
 }
 
 fn next_of(
@@ -186,6 +188,7 @@ fn drop_uploads(txn: &mut Txn<'_, '_>, bucket: BucketId) -> Result<Option<Work>,
     for (row_key, row) in uploads {
         let upload = row_key.last_chunk().copied().map(WriteId::from_row_key).unwrap_or_default();
         multipart::drop_upload(txn, bucket, upload, &row)?;
+        txn.delete(USAGE, &upload_usage_key(upload))?;
     }
     Ok((!is_last).then_some(Work::Uploads { bucket }))
 }

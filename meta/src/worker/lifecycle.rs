@@ -30,7 +30,7 @@ use consensus::{ReadView, StoreError};
 use platform::task;
 use wire::clock::{self, UnixMs};
 use wire::ids::{BucketId, SessionId};
-use wire::lifecycle::Lifecycle;
+use wire::lifecycle::{Day, Lifecycle};
 use wire::names::S3_VOLUME;
 use wire::om::{
     AbortUpload, Authority, BucketInfo, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys,
@@ -103,9 +103,11 @@ impl Memory {
     }
 
     /// Whether a bucket must be looked through now.
-    fn waits(&self, bucket: &BucketInfo, now_ms: UnixMs) -> bool {
-        let finished = self.finished.get(&bucket.id);
-        finished.is_none_or(|(version, again_ms)| *version != bucket.config_version || *again_ms <= now_ms)
+    fn waits(&self, bucket: &BucketInfo, now_ms: UnixMs, day: Day) -> bool {
+        self.finished.get(&bucket.id).is_none_or(|(version, again_ms)| {
+            let is_clock_set_back = *again_ms > day.later(now_ms, 0);
+            *version != bucket.config_version || *again_ms <= now_ms || is_clock_set_back
+        })
     }
 }
 
@@ -149,7 +151,7 @@ fn waiting(
     let mut waiting = ruled;
     let ids: BTreeSet<BucketId> = waiting.iter().map(|bucket| bucket.id).collect();
     memory.finished.retain(|id, _| ids.contains(id));
-    waiting.retain(|bucket| memory.waits(bucket, now_ms));
+    waiting.retain(|bucket| memory.waits(bucket, now_ms, om.config().lifecycle_day));
     if waiting.is_empty() {
         memory.look_ms = steady_ms() + LOOK_INTERVAL_MS.min(om.config().lifecycle_day.ms() / 10);
     }
@@ -457,7 +459,7 @@ pub(crate) fn status(om: &Om, memory: &LeaderMemory, view: &ReadView) -> Result<
     let memory = memory.lifecycle.lock();
     let progress = memory.progress(view)?;
     let (mut waiting, mut versions) = (0, 0);
-    for bucket in ruled.iter().filter(|bucket| memory.waits(bucket, now_ms)) {
+    for bucket in ruled.iter().filter(|bucket| memory.waits(bucket, now_ms, om.config().lifecycle_day)) {
         let usage = usage::read(view, &usage::bucket_usage_key(bucket.id))?;
         waiting += 1;
         versions += (usage.objects() + usage.versions.markers).max(0) as u64;

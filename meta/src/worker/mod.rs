@@ -8,6 +8,7 @@
 //! | work queue | does queued work that was too large for one command |
 //! | deletion handover | hands freed blocks to SCM after the delete grace, then drops their rows |
 //! | upload expiry | forgets completed uploads |
+//! | upload count | adds the uploads that an earlier version began to the counters of quotas |
 //! | container retirement | declares containers empty that nothing uses, and tells SCM |
 //! | lifecycle | removes what the lifecycle rules of buckets name |
 //! | inspection | reads all rows, and has datanodes check that they have all blocks in use |
@@ -25,11 +26,13 @@
 //!
 //! Not here: what the commands do (see `state`).
 
+mod age;
 mod inspection;
 mod lease_keeper;
 mod lifecycle;
 mod reclaim;
 mod retire;
+mod upload_count;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -46,6 +49,7 @@ use crate::config::OmConfig;
 use crate::leases::LeaderMemory;
 use crate::server::Om;
 
+pub(crate) use age::Ages;
 pub(crate) use inspection::Place;
 pub(crate) use lease_keeper::lease_around;
 pub(crate) use lifecycle::{
@@ -90,19 +94,21 @@ enum Job {
     WorkQueue,
     DeletionHandover,
     UploadExpiry,
+    UploadCount,
     ContainerRetirement,
     Lifecycle,
     Inspection,
 }
 
 impl Job {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::LeaseKeeper,
         Self::SessionSilence,
         Self::LoanExpiry,
         Self::WorkQueue,
         Self::DeletionHandover,
         Self::UploadExpiry,
+        Self::UploadCount,
         Self::ContainerRetirement,
         Self::Lifecycle,
         Self::Inspection,
@@ -116,6 +122,7 @@ impl Job {
             Self::WorkQueue => "work queue",
             Self::DeletionHandover => "deletion handover",
             Self::UploadExpiry => "upload expiry",
+            Self::UploadCount => "upload count",
             Self::ContainerRetirement => "container retirement",
             Self::Lifecycle => LIFECYCLE_WORKER,
             Self::Inspection => "inspection",
@@ -127,7 +134,7 @@ impl Job {
             Self::LeaseKeeper => config.lease_interval_ms,
             // So a session ends late by at most a tenth of the silence.
             Self::SessionSilence => config.session_silence_ms / 10,
-            Self::LoanExpiry | Self::UploadExpiry => config.open_key_scan_interval_ms,
+            Self::LoanExpiry | Self::UploadExpiry | Self::UploadCount => config.open_key_scan_interval_ms,
             Self::WorkQueue => config.work_interval_ms,
             Self::DeletionHandover => config.deletion_interval_ms,
             Self::ContainerRetirement => config.retire_interval_ms,
@@ -161,6 +168,7 @@ impl Job {
             Self::WorkQueue => reclaim::work_off(om, memory).await,
             Self::DeletionHandover => reclaim::hand_over(om, memory).await,
             Self::UploadExpiry => reclaim::expire_uploads(om, memory).await,
+            Self::UploadCount => upload_count::count(om, memory).await,
             Self::ContainerRetirement => retire::retire(om, memory).await,
             Self::Lifecycle => lifecycle::expire(om, memory).await,
             Self::Inspection => inspection::inspect(om, memory).await,

@@ -14,6 +14,7 @@ use wire::om::Rejection;
 use wire::scm::LogDeletions;
 use wire::status::Failure;
 
+use super::age::AgeLog;
 use super::{BACKLOG_COUNTED_MAX, STEPS_MAX};
 use crate::command::{
     BeginHandover, Command, EndSession, ExpireLoans, ExpireUploads, FinishHandover, WorkOff,
@@ -27,6 +28,7 @@ use crate::server::Om;
 use crate::state::deletion::HANDOVER_BLOCKS_MAX;
 use crate::state::loan::{LOANS_ENDED_MAX, first_of};
 use crate::state::multipart::UPLOADS_EXPIRED_MAX;
+use crate::state::time::Cutoff;
 use crate::state::{Reply, RowsExt, deletion, session, work};
 
 /// Number of rows that are read at once in the search for old ones.
@@ -49,11 +51,27 @@ fn give_up(om: &Om, memory: &LeaderMemory, table: Table, row_key: &[u8]) {
     }
 }
 
-fn worked(reply: &Reply) -> u64 {
+pub(super) fn worked(reply: &Reply) -> u64 {
     match reply {
         Reply::Worked(count) => u64::from(*count),
         _ => 0,
     }
+}
+
+/// Returns which rows are older than `age_ms`, by their dates or on the steady clock.
+fn older_than(om: &Om, log: &mut AgeLog, age_ms: u64) -> Result<Cutoff, Failure> {
+    let index = om.applied_view()?.applied_index().map_err(|error| om.fault(&error))?;
+    let until_index = log.old_index(index, clock::steady_ns() / 1_000_000, age_ms);
+    Ok(Cutoff { before_ms: clock::now_ms().saturating_sub(age_ms), until_index })
+}
+
+/// Returns what was freed or queued so long ago that no reader needs it.
+fn past_grace(om: &Om, memory: &LeaderMemory) -> Result<Cutoff, Failure> {
+    if wire::planted::gc_without_grace() {
+        return Ok(Cutoff::before(u64::MAX));
+    }
+    let grace_ms = om.delete_grace_ms();
+    older_than(om, &mut memory.ages.lock().grace, grace_ms)
 }
 
 pub(super) async fn end_silent_sessions(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
@@ -83,7 +101,7 @@ pub(super) async fn end_silent_sessions(om: &Om, memory: &LeaderMemory) -> Resul
 }
 
 pub(super) async fn expire_loans(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let taken_before_ms = clock::now_ms().saturating_sub(om.config().open_key_expire_after_ms);
+    let cutoff = older_than(om, &mut memory.ages.lock().loans, om.config().open_key_expire_after_ms)?;
     let mut from: Vec<u8> = Vec::new();
     let mut done = 0;
     loop {
@@ -91,8 +109,9 @@ pub(super) async fn expire_loans(om: &Om, memory: &LeaderMemory) -> Result<u64, 
         let page = page.map_err(|error| om.fault(&error))?;
         om.count_damaged(memory, LOAN, &page.damaged);
         let old = page.rows.iter().filter(|(row_key, row)| {
-            row.taken_ms < taken_before_ms && !memory.is_given_up(LOAN.name(), row_key)
+            cutoff.covers(&row.id.to_be_bytes(), row.taken_ms) && !memory.is_given_up(LOAN.name(), row_key)
         });
+        let taken_before_ms = old.clone().map(|(_, row)| row.taken_ms + 1).max().unwrap_or(0);
         let old: Vec<_> = old.map(|(row_key, _)| first_of(row_key)).collect();
         for loans in old.chunks(LOANS_ENDED_MAX) {
             done += end_loans(om, memory, loans, taken_before_ms).await?;
@@ -125,9 +144,9 @@ async fn end_loans(
 pub(super) async fn work_off(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     let mut done = 0;
     for _ in 0..STEPS_MAX {
-        let queued_before_ms = om.grace_begins_ms();
+        let grace = past_grace(om, memory)?;
         let is_given_up = |row_key: &[u8]| memory.is_given_up(WORK.name(), row_key);
-        let row_key = match work::next_due(&om.applied_view()?, queued_before_ms, &is_given_up) {
+        let row_key = match work::next_due(&om.applied_view()?, grace, &is_given_up) {
             Ok(Some(row_key)) => row_key,
             Ok(None) => break,
             Err(consensus::StoreError::Corrupt { row_key, .. }) => {
@@ -147,14 +166,19 @@ pub(super) async fn work_off(om: &Om, memory: &LeaderMemory) -> Result<u64, Fail
 pub(super) async fn hand_over(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     let mut done = 0;
     for _ in 0..STEPS_MAX {
-        let freed_before_ms = om.grace_begins_ms();
+        let grace = past_grace(om, memory)?;
         let view = om.view().await.map_err(failure_of)?;
-        let due = deletion::due(view.as_ref(), freed_before_ms).map_err(|error| om.fault(&error))?;
+        let due = deletion::due(view.as_ref(), grace).map_err(|error| om.fault(&error))?;
         drop(view);
         let Some(damaged) = due else { break };
         om.count_damaged(memory, DELETED, &damaged);
         let skip = damaged.into_iter().map(ByteBuf::from).collect();
-        let begin = BeginHandover { freed_before_ms, count_max: HANDOVER_BLOCKS_MAX, skip };
+        let begin = BeginHandover {
+            freed_before_ms: grace.before_ms,
+            freed_until_index: grace.until_index,
+            count_max: HANDOVER_BLOCKS_MAX,
+            skip,
+        };
         let reply = om.propose_freeing(begin).await.map_err(failure_of)?;
         let Reply::Handover(Some(handover)) = reply else { break };
         done += hand_over_batch(om, memory, &handover).await?;
@@ -187,7 +211,7 @@ async fn hand_over_batch(om: &Om, memory: &LeaderMemory, handover: &HandoverRow)
 }
 
 pub(super) async fn expire_uploads(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let completed_before_ms = clock::now_ms().saturating_sub(om.config().completed_upload_keep_ms);
+    let cutoff = older_than(om, &mut memory.ages.lock().uploads, om.config().completed_upload_keep_ms)?;
     let mut from: Vec<u8> = Vec::new();
     let mut done = 0;
     loop {
@@ -195,14 +219,16 @@ pub(super) async fn expire_uploads(om: &Om, memory: &LeaderMemory) -> Result<u64
             om.applied_view()?.readable_rows::<UploadDoneRow>(UPLOAD_DONE, &from, None, UPLOADS_EXPIRED_MAX);
         let page = page.map_err(|error| om.fault(&error))?;
         om.count_damaged(memory, UPLOAD_DONE, &page.damaged);
-        let old: Vec<ByteBuf> = page
-            .rows
-            .iter()
-            .take_while(|(_, row)| row.completed_ms < completed_before_ms)
-            .filter(|(row_key, _)| !memory.is_given_up(UPLOAD_DONE.name(), row_key))
-            .map(|(row_key, _)| ByteBuf::from(row_key.clone()))
-            .collect();
-        let is_last = page.rows.last().is_none_or(|(_, row)| row.completed_ms >= completed_before_ms);
+
+        let old = page.rows.iter().filter(|(row_key, row)| {
+            cutoff.covers(row_key, row.completed_ms) && !memory.is_given_up(UPLOAD_DONE.name(), row_key)
+        });
+        let completed_before_ms = old.clone().map(|(_, row)| row.completed_ms + 1).max().unwrap_or(0);
+        let old: Vec<ByteBuf> = old.map(|(row_key, _)| ByteBuf::from(row_key.clone())).collect();
+        // Only younger rows follow a young one. But old ones may follow a row from the future.
+        let young = cutoff.before_ms..=clock::now_ms();
+        let is_last = page.rows.last().is_none_or(|(_, row)| young.contains(&row.completed_ms));
+
         if !old.is_empty() {
             done += forget_uploads(om, memory, old, completed_before_ms).await?;
         }

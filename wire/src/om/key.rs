@@ -406,4 +406,7 @@ pub struct CheckQuota {
     pub key: Option<KeyName>,
     /// The length of the body in bytes.
     pub bytes: u64,
+    /// The upload and the number of the part that would be replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part: Option<(WriteId, u32)>,
 }

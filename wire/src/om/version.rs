@@ -127,7 +127,8 @@ pub struct Judged {
 
 impl Judged {
     /// Stands for a key without an object. No version has this id.
-    pub const ABSENT: Self = Self { version: VersionId { index: 0, ordinal: 0 }, changed_index: 0 };
+    pub const ABSENT: Self =
+        Self { version: VersionId { index: 0, ordinal: 0, order_ms: None }, changed_index: 0 };
 }
 
 /// PutObjectTagging, DeleteObjectTagging, PutObjectRetention, PutObjectLegalHold, PutObjectAcl.

@@ -1,4 +1,4 @@
-//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_3.txt`, one sample
+//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_4.txt`, one sample
 //! per line.
 //!
 //! A change of the encoding fails here. If the change is intended (an appended field), keep the old file,
@@ -78,7 +78,7 @@ fn commands() -> Vec<Command> {
         context: context(5),
         source_bucket: bucket.clone(),
         source_key: key("a/key"),
-        source_version: VersionId { index: 5, ordinal: 0 },
+        source_version: VersionId { index: 5, ordinal: 0, order_ms: None },
         bucket: bucket.clone(),
         key: key("copy"),
         condition: WriteCondition::IfAbsent,
@@ -154,7 +154,13 @@ fn commands() -> Vec<Command> {
         command::ExpireLoans { loans: vec![(ContainerId(7), LocalId(1))], taken_before_ms: 5 }.into(),
         command::ExpireUploads { rows: vec![ByteBuf::from(13u64.to_be_bytes())], completed_before_ms: 5 }
             .into(),
-        command::BeginHandover { freed_before_ms: u64::MAX, count_max: 240, skip: Vec::new() }.into(),
+        command::BeginHandover {
+            freed_before_ms: u64::MAX,
+            count_max: 240,
+            skip: Vec::new(),
+            freed_until_index: 9,
+        }
+        .into(),
         command::FinishHandover { batch: 77, ..Default::default() }.into(),
         command::WorkOff { row_key: ByteBuf::from(schema::work_row_key(0, 1, 2)) }.into(),
         DeleteBucket { context: context(20), bucket: bucket.clone() }.into(),
@@ -190,7 +196,7 @@ fn commands() -> Vec<Command> {
             context: context(25),
             source_bucket: versioned.clone(),
             source_key: key("copy"),
-            source_version: VersionId { index: 7, ordinal: 0 },
+            source_version: VersionId { index: 7, ordinal: 0, order_ms: None },
             bucket: versioned.clone(),
             key: key("copy"),
             condition: WriteCondition::None,
@@ -304,7 +310,7 @@ fn commands() -> Vec<Command> {
             skip: vec![block_id(7, 2)],
             versions: command::DamagedVersions {
                 lost: vec![VersionOrder { time_ms: 1, index: 2, ordinal: 3 }],
-                usage: Some(schema::UsageRow { keys: -1, bytes: -300, versions: Default::default() }),
+                usage: Some(schema::UsageRow { keys: -1, bytes: -300, ..Default::default() }),
                 resets_null: true,
                 null: Some(VersionOrder { time_ms: 1, index: 2, ordinal: 3 }),
                 counts: vec![(upload, 2)],
@@ -332,6 +338,8 @@ fn commands() -> Vec<Command> {
             },
         }
         .into(),
+        wire::operator::ConfirmTime {}.into(),
+        command::CountUploads { uploads: vec![(BucketId(3), upload)] }.into(),
     ]
 }
 
@@ -375,13 +383,18 @@ fn further_rows(core: &mut Core) {
 
 fn samples() -> (String, String) {
     let mut core = Core::new();
-    let (mut rows_text, mut commands_text) = (String::new(), String::new());
+    let mut commands_text = String::new();
     for command in commands() {
-        let bytes = command.encode(core.now_ms);
+        let bytes = command.encode(super::believed(core.now_ms));
         let shown = inspect::command(&bytes).unwrap();
         writeln!(commands_text, "{} = {shown:?}", hex::encode(&bytes)).unwrap();
         core.apply(command);
     }
+    (rows_text(core), commands_text)
+}
+
+fn rows_text(mut core: Core) -> String {
+    let mut rows_text = String::new();
     further_rows(&mut core);
     for table in TABLES {
         let mut count = 0;
@@ -396,14 +409,30 @@ fn samples() -> (String, String) {
             .unwrap();
         assert!(count > 0, "table {} has no sample", table.name());
     }
-    (rows_text, commands_text)
+    rows_text
+}
+
+#[test]
+fn the_log_of_an_earlier_version_gives_the_rows_of_that_version() {
+    let bytes_of = |text: &str| -> Vec<String> {
+        text.lines().map(|line| line.split_once(" = ").unwrap().0.to_owned()).collect()
+    };
+
+    let mut core = Core::new();
+    core.stamp = super::legacy;
+    for bytes in bytes_of(include_str!("../../../tests/fixtures/commands_3.txt")) {
+        let (stamp, command) = Command::decode(&hex::decode(bytes).unwrap()).unwrap();
+        assert_eq!(stamp, super::legacy(core.now_ms));
+        core.apply(command);
+    }
+    assert_eq!(bytes_of(&rows_text(core)), bytes_of(include_str!("../../../tests/fixtures/rows_3.txt")));
 }
 
 #[test]
 fn what_is_written_is_what_is_committed() {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let (rows, commands) = samples();
-    for (name, text) in [("rows_3.txt", rows), ("commands_3.txt", commands)] {
+    for (name, text) in [("rows_4.txt", rows), ("commands_4.txt", commands)] {
         if std::env::var_os("UPDATE_FORMATS").is_some() {
             std::fs::create_dir_all(&dir).unwrap();
             std::fs::write(dir.join(name), &text).unwrap();

@@ -15,14 +15,15 @@ use wire::om::VersionName;
 use crate::schema::{
     BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState, BucketRow,
     DELETED, Data, DeletedRow, DocumentRow, KEY, KeyRow, LAYOUT, LOAN, LoanRow, NULL_VERSION, PART, PartRow,
-    SESSION, SESSION_NONCE, SHARED_WRITE, SessionRow, USAGE, UsageRow, VERSION, VOLUME, VersionRow,
-    VolumeRow, WORK, Work, WorkRow, bucket_of_row_key, document_row_key, version_order_of,
+    SESSION, SESSION_NONCE, SHARED_WRITE, SessionRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VOLUME,
+    VersionRow, VolumeRow, WORK, Work, WorkRow, bucket_of_row_key, document_row_key, version_order_of,
 };
 use crate::state::lease;
 use crate::state::listing;
 use crate::state::loan::first_of;
 use crate::state::multipart::runs_contain;
-use crate::state::usage::bucket_usage_key;
+use crate::state::upload_usage::{part_bytes, upload_usage_key};
+use crate::state::usage::{bucket_usage_key, volume_usage_key};
 use crate::state::{RowsExt, end_of};
 
 fn all<T: DeserializeOwned>(view: &ReadView, table: consensus::Table) -> Vec<(Vec<u8>, T)> {
@@ -217,7 +218,7 @@ pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
 
 /// Checks that visible objects are the newest versions, that only delete markers hide a key, and that the version
 /// `null` is found.
-fn check_versions(view: &ReadView) {
+pub(super) fn check_versions(view: &ReadView) {
     let mut newest: BTreeMap<(BucketId, KeyName), VersionOrder> = BTreeMap::new();
     let mut null = BTreeMap::new();
     for (row_key, row) in keys(view) {
@@ -288,7 +289,7 @@ fn check_names(view: &ReadView) {
     }
 }
 
-fn check_usage(view: &ReadView) {
+pub(super) fn check_usage(view: &ReadView) {
     let mut expected: BTreeMap<Vec<u8>, UsageRow> = BTreeMap::new();
     for (row_key, row) in keys(view) {
         let bucket = BucketId(u64::from_be_bytes(*row_key.first_chunk().unwrap()));
@@ -305,10 +306,23 @@ fn check_usage(view: &ReadView) {
             VersionRow::Marker(_) => versions.markers += 1,
         }
     }
-    for (row_key, row) in all::<UsageRow>(view, USAGE) {
-        if row_key[0] == b'b' {
-            assert_eq!(row, expected.remove(&row_key).unwrap_or_default(), "counters are exact");
+    for (row_key, _) in all::<UploadRow>(view, UPLOAD).into_iter().filter(|(_, row)| row.completed.is_none())
+    {
+        let bucket = BucketId(u64::from_be_bytes(*row_key.first_chunk().unwrap()));
+        let upload = WriteId::from_row_key(*row_key.last_chunk().unwrap());
+        let share = UsageRow::of_uploads(1, part_bytes(view, upload).unwrap() as i64);
+        expected.insert(upload_usage_key(upload), share);
+        if view.contains(BUCKET_ID, &bucket.to_be_bytes()).unwrap() {
+            expected.entry(bucket_usage_key(bucket)).or_default().add(&share);
         }
+    }
+    for (row_key, row) in all::<BucketRow>(view, BUCKET) {
+        if let Some(usage) = expected.get(&bucket_usage_key(row.id)).copied() {
+            expected.entry(volume_usage_key(bucket_of_row_key(&row_key).unwrap().0)).or_default().add(&usage);
+        }
+    }
+    for (row_key, row) in all::<UsageRow>(view, USAGE) {
+        assert_eq!(row, expected.remove(&row_key).unwrap_or_default(), "counters are exact");
     }
     assert!(expected.is_empty(), "a bucket with keys has counters");
 }

@@ -124,6 +124,8 @@ fn other_commands(pair: &mut Pair) -> Vec<Command> {
         .into(),
         command::NoteLifecycle { progress: Default::default() }.into(),
         PauseLifecycle { is_paused: true }.into(),
+        command::CountUploads { uploads: Vec::new() }.into(),
+        wire::operator::ConfirmTime {}.into(),
         command::SetEncryptionKey {
             key: "k".into(),
             change: EncryptionKeyChange::Create,
@@ -154,6 +156,10 @@ fn run(pair: &mut Pair, attack: Attack) {
             if pair.has_versions() {
                 let mut commands = other_commands(pair);
                 let command = commands.swap_remove(at % commands.len());
+                if let Command::ConfirmTime(_) = command {
+                    // The model's time never goes back. See `time` for one that does.
+                    pair.world.core.now_ms = pair.world.core.now_ms.max(pair.now_ms());
+                }
                 pair.world.core.apply(command);
                 pair.see_time();
                 pair.world.refresh_bucket();

@@ -8,6 +8,8 @@ mod listing;
 mod locks;
 mod model;
 mod script;
+mod time;
+mod upload_usage;
 mod versions;
 
 use consensus::{Entry, MemoryStore, ReadView, StateMachine, StoreError};
@@ -24,9 +26,20 @@ use wire::om::{
 };
 use wire::scm::Lease;
 
-use crate::command::{self, Command};
+use crate::command::{self, Command, Floors, Stamp};
 use crate::schema::{BLOCK, TABLES, work_row_key};
+use crate::state::time::Cutoff;
 use crate::state::{OmState, Reply, work};
+
+/// Returns a stamp that raises the floor to its time.
+pub(crate) fn believed(wall_ms: u64) -> Stamp {
+    Stamp { wall_ms, floors: Some(Floors { time_ms: wall_ms, retention_ms: 0 }) }
+}
+
+/// Returns the stamp of an earlier version.
+pub(crate) fn legacy(wall_ms: u64) -> Stamp {
+    Stamp { wall_ms, floors: None }
+}
 
 /// OM's state machine without Raft.
 pub(crate) struct Core {
@@ -34,6 +47,8 @@ pub(crate) struct Core {
     state: OmState,
     pub(crate) index: u64,
     pub(crate) now_ms: u64,
+    /// Makes the stamp of a command from `now_ms`.
+    pub(crate) stamp: fn(u64) -> Stamp,
     /// All commands that were applied one by one, with their times and replies.
     pub(crate) history: Vec<(u64, Command, Reply)>,
 }
@@ -45,6 +60,7 @@ impl Core {
             state: OmState::default(),
             index: 0,
             now_ms: 1_000_000,
+            stamp: believed,
             history: Vec::new(),
         }
     }
@@ -57,7 +73,7 @@ impl Core {
     pub(crate) fn apply(&mut self, command: impl Into<Command>) -> Reply {
         self.index += 1;
         let command = command.into();
-        let bytes = command.encode(self.now_ms);
+        let bytes = command.encode((self.stamp)(self.now_ms));
         let entry = Entry { index: self.index, term: 1, command: &bytes };
         let state = &mut self.state;
         let reply = self.store.write(|batch| {
@@ -77,7 +93,7 @@ impl Core {
             let apply = |(now_ms, command): &(u64, Command)| {
                 *index += 1;
                 batch.begin_entry();
-                let bytes = command.encode(*now_ms);
+                let bytes = command.encode(believed(*now_ms));
                 state
                     .apply(batch, Entry { index: *index, term: 1, command: &bytes })
                     .expect("memory does not fail")
@@ -91,8 +107,8 @@ impl Core {
     /// Does all queued work. Work that waits for the delete grace is included only if `after_grace`.
     pub(crate) fn work_off(&mut self, after_grace: bool) -> u64 {
         let mut steps = 0;
-        let queued_before_ms = if after_grace { u64::MAX } else { 0 };
-        while let Some(row_key) = work::next_due(&self.view(), queued_before_ms, &|_| false).unwrap() {
+        let grace = Cutoff::before(if after_grace { u64::MAX } else { 0 });
+        while let Some(row_key) = work::next_due(&self.view(), grace, &|_| false).unwrap() {
             self.apply(command::WorkOff { row_key: row_key.into() });
             steps += 1;
             assert!(steps < 10_000, "the queue comes to no end");
@@ -104,8 +120,12 @@ impl Core {
     pub(crate) fn hand_over(&mut self) -> u32 {
         let mut count = 0;
         loop {
-            let begin =
-                command::BeginHandover { freed_before_ms: u64::MAX, count_max: 240, skip: Vec::new() };
+            let begin = command::BeginHandover {
+                freed_before_ms: u64::MAX,
+                count_max: 240,
+                skip: Vec::new(),
+                freed_until_index: 0,
+            };
             let Reply::Handover(Some(handover)) = self.apply(begin) else { return count };
             let Reply::Worked(done) =
                 self.apply(command::FinishHandover { batch: handover.batch, ..Default::default() })
@@ -170,7 +190,7 @@ fn a_damaged_row_fails_its_command_and_leaves_nothing_half_done() {
     core.store.corrupt_row(BLOCK, &block_id(1, 1).to_row_key());
     let before = core.store.state_hash();
     let commit = commit_key(context(), bucket.clone(), "k", vec![entry_of(block_id(1, 2), 20)]);
-    let bytes = Command::from(commit).encode(core.now_ms);
+    let bytes = Command::from(commit).encode(believed(core.now_ms));
     let state = &mut core.state;
     core.store.write(|batch| {
         batch.begin_entry();

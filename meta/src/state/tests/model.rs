@@ -51,7 +51,7 @@ pub(super) enum Op {
     Lease { container: u8 },
 }
 
-fn ops() -> impl Strategy<Value = Vec<Op>> {
+pub(super) fn ops() -> impl Strategy<Value = Vec<Op>> {
     let session = any::<bool>();
     let key = 0..KEYS.len() as u8;
     let op = prop_oneof![
@@ -163,7 +163,7 @@ impl World {
     }
 
     /// Returns all versions of all keys.
-    fn versions(&self) -> Vec<(KeyName, VersionName)> {
+    pub(super) fn versions(&self) -> Vec<(KeyName, VersionName)> {
         let request = ListVersions {
             bucket: self.bucket.clone(),
             prefix: String::new(),
@@ -324,7 +324,12 @@ impl World {
             Op::Work { steps, after_grace } => {
                 for _ in 0..steps {
                     let before = if after_grace { u64::MAX } else { 0 };
-                    let next = crate::state::work::next_due(&self.core.view(), before, &|_| false).unwrap();
+                    let next = crate::state::work::next_due(
+                        &self.core.view(),
+                        crate::state::time::Cutoff::before(before),
+                        &|_| false,
+                    )
+                    .unwrap();
                     let Some(row_key) = next else { return };
                     let before = invariants::going_with_their_container(&self.core.view());
                     self.core.apply(command::WorkOff { row_key: row_key.into() });
@@ -669,7 +674,7 @@ fn ten_thousand_parts_complete_in_one_bounded_command() {
         expected: None,
         expected_size: Some(10_000 * PART_BYTES_MIN),
     };
-    let bytes = Command::from(complete.clone()).encode(0);
+    let bytes = Command::from(complete.clone()).encode(super::believed(0));
     assert!(bytes.len() <= wire::limits::COMMAND_BYTES_MAX, "{} bytes", bytes.len());
     let Reply::Completed(done) = world.core.apply(complete) else { panic!("complete is refused") };
     assert_eq!((done.size, done.etag.parts), (10_000 * PART_BYTES_MIN, 10_000));

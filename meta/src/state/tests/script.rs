@@ -437,7 +437,7 @@ impl Script {
                     },
                 };
                 let version = match args.take_key("version") {
-                    Some(index) => VersionId { index: index.parse()?, ordinal: 0 },
+                    Some(index) => VersionId { index: index.parse()?, ordinal: 0, order_ms: None },
                     None => source.map(|row| row.rest.version).unwrap_or_default(),
                 };
                 let replication = match args.take_key("type") {
@@ -564,8 +564,8 @@ impl Script {
         let page = version_listing::list(&view, &found, &request)?;
         let name = |version: Option<VersionId>| match version {
             None => "null".to_owned(),
-            Some(VersionId { index, ordinal: 0 }) => index.to_string(),
-            Some(VersionId { index, ordinal }) => format!("{index}.{ordinal}"),
+            Some(VersionId { index, ordinal: 0, .. }) => index.to_string(),
+            Some(VersionId { index, ordinal, .. }) => format!("{index}.{ordinal}"),
         };
         let latest = |is_latest| if is_latest { ", latest" } else { "" };
         let mut text = String::new();

@@ -530,7 +530,7 @@ impl Pair {
             VersionName::Null => None,
             VersionName::Id(order) => {
                 assert_eq!((order.time_ms, order.index), (self.model.now_ms, self.world.core.index));
-                Some(VersionId { index: order.index, ordinal: u32::from(order.ordinal) })
+                Some(VersionId { index: order.index, ordinal: u32::from(order.ordinal), order_ms: None })
             }
         };
         assert_eq!(version.is_some(), is_enabled);

@@ -1,0 +1,148 @@
+//! Tells operators which times disagree with the leader's clock, and whether anything waits for a confirmation.
+//!
+//! A single server that was off for the night does not believe its clock. That deserves a warning only if a retention
+//! has ended or a lifecycle rule has become due in the time that is in doubt. The search for one is bounded, and if it
+//! does not finish, it assumes that there is one.
+//!
+//! Not here: the words of the warnings (admin).
+
+use std::ops::ControlFlow;
+
+use consensus::{ReadView, StoreError};
+use wire::clock::{self, UnixMs};
+use wire::ids::BucketId;
+use wire::lifecycle::Lifecycle;
+use wire::limits::CLOCK_SKEW_MS;
+use wire::om::LIFECYCLE;
+use wire::operator::ClockReport;
+
+use crate::config::OmConfig;
+use crate::lock_clock::LockClock;
+use crate::operators::COUNTED_MAX;
+use crate::schema::{
+    BUCKET, BucketRow, ClockRow, KEY, KeyRow, META, META_CLOCK, SearchPlace, VERSION, VersionRow, decode,
+};
+use crate::state::lifecycle::Search;
+use crate::state::{RowsExt, bucket_config, end_of};
+
+/// Compares the wall clock with the times that OM knows.
+pub(crate) fn report(
+    view: &ReadView,
+    lock_clock: &LockClock,
+    has_peers: bool,
+) -> Result<ClockReport, StoreError> {
+    let stamp = lock_clock.stamp(clock::steady_ns(), false, || has_peers);
+    let floors = stamp.floors.unwrap_or_default();
+    let times = match view.row::<ClockRow>(META, META_CLOCK) {
+        // Status must still answer. It names damaged rows elsewhere.
+        Err(StoreError::Corrupt { .. }) => ClockRow::default().times(),
+        row => row?.unwrap_or_default().times(),
+    };
+
+    let if_later =
+        |time_ms: UnixMs| (time_ms.saturating_sub(stamp.wall_ms) > CLOCK_SKEW_MS).then_some(time_ms);
+    let retains =
+        |bucket: BucketRow| Ok(bucket.settings.lock.is_some_and(|lock| lock.default_retention.is_some()));
+    let retention_ms = match if_later(floors.retention_ms) {
+        Some(retention_ms) if any_bucket(view, retains)? => Some(retention_ms),
+        _ => None,
+    };
+
+    Ok(ClockReport {
+        now_ms: stamp.wall_ms,
+        judged_ms: lock_clock.is_held().then(|| lock_clock.now_ms()),
+        seen_ms: if_later(times.seen_ms),
+        floor_ms: if_later(times.floor_ms.max(floors.time_ms)),
+        retention_ms,
+    })
+}
+
+/// Whether a confirmation of the time would end a retention or let a lifecycle rule act.
+pub(crate) fn awaits_confirmation(
+    view: &ReadView,
+    config: &OmConfig,
+    clock: ClockReport,
+) -> Result<bool, StoreError> {
+    let Some(judged_ms) = clock.judged_ms else { return Ok(false) };
+    let mut search = DueSearch { view, config, judged_ms, now_ms: clock.now_ms, rows_left: COUNTED_MAX };
+    any_bucket(view, |BucketRow { id, settings, .. }| {
+        Ok((settings.lock.is_some() && search.finds_retention(id)?)
+            || (settings.documents.contains(&LIFECYCLE) && search.finds_rule(id)?))
+    })
+}
+
+/// Whether `holds` is true for some bucket, or meets damage and cannot tell.
+fn any_bucket(
+    view: &ReadView,
+    mut holds: impl FnMut(BucketRow) -> Result<bool, StoreError>,
+) -> Result<bool, StoreError> {
+    let mut is_found = false;
+    view.scan_readable(BUCKET, &[], None, &mut |row_key, value| {
+        is_found = match holds(decode(BUCKET, row_key, value)?) {
+            Err(StoreError::Corrupt { .. }) => true,
+            outcome => outcome?,
+        };
+        Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })?;
+    Ok(is_found)
+}
+
+/// A search for something that is due after `judged_ms`, and at `now_ms` at the latest.
+struct DueSearch<'a> {
+    view: &'a ReadView,
+    config: &'a OmConfig,
+    judged_ms: UnixMs,
+    now_ms: UnixMs,
+    rows_left: usize,
+}
+
+impl DueSearch<'_> {
+    fn is_in_doubt(&self, time_ms: UnixMs) -> bool {
+        self.judged_ms < time_ms && time_ms <= self.now_ms
+    }
+
+    fn finds_retention(&mut self, bucket: BucketId) -> Result<bool, StoreError> {
+        let (view, prefix) = (self.view, bucket.to_be_bytes());
+        let mut is_found = false;
+        for table in [KEY, VERSION] {
+            view.scan_readable(table, &prefix, Some(&end_of(&prefix)), &mut |row_key, value| {
+                let row = match table {
+                    KEY => VersionRow::Object(KeyRow::decode(row_key, value)?),
+                    _ => VersionRow::decode(row_key, value)?,
+                };
+                if let VersionRow::Object(row) = row
+                    && let Some(retention) = row.rest.state.settings.retention
+                {
+                    is_found |= self.is_in_doubt(retention.until_ms);
+                }
+
+                self.rows_left = self.rows_left.saturating_sub(1);
+                is_found |= self.rows_left == 0;
+                Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            })?;
+        }
+        Ok(is_found)
+    }
+
+    fn finds_rule(&mut self, bucket: BucketId) -> Result<bool, StoreError> {
+        let document = bucket_config::get(self.view, bucket, &LIFECYCLE)?;
+        let Some(rules) = document.and_then(|document| Lifecycle::decode(&document)) else {
+            return Ok(false);
+        };
+
+        let search = Search {
+            bucket,
+            single_replica_classes: &self.config.single_replica_classes,
+            rules: &rules,
+            day: self.config.lifecycle_day,
+            now_ms: self.now_ms,
+            until_ms: self.now_ms,
+            rows_max: self.rows_left.max(2),
+            found_max: COUNTED_MAX,
+        };
+        let page = search.page(self.view, SearchPlace::default())?;
+
+        self.rows_left = self.rows_left.saturating_sub(page.rows);
+        Ok(page.next.is_some() || page.found.iter().any(|found| self.is_in_doubt(found.due.at_ms)))
+    }
+}

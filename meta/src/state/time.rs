@@ -1,0 +1,71 @@
+//! The time of a command (docs/design/0020-time.md).
+//!
+//! It is the proposer's wall clock, but not below a floor. Only times that the leader believed raise the floor. So
+//! a clock that was ahead leaves no trace in later dates, and a clock in 1970 makes no object that has already expired.
+//!
+//! Invariant: the time that orders versions never goes back, even when an operator resets the floor.
+//!
+//! Not here: which times the leader believes (see `lock_clock`).
+
+use wire::clock::UnixMs;
+
+use crate::command::Stamp;
+use crate::schema::{ClockRow, Times};
+
+impl Default for ClockRow {
+    fn default() -> Self {
+        Self::Latest(0)
+    }
+}
+
+impl ClockRow {
+    pub(crate) const fn times(self) -> Times {
+        match self {
+            // Earlier versions took any time, so theirs is no floor.
+            Self::Latest(latest_ms) => Times { order_ms: latest_ms, floor_ms: 0, seen_ms: latest_ms },
+            Self::Times(times) => times,
+        }
+    }
+
+    /// Takes in the stamp of the next command, and returns the command's time.
+    pub(super) fn advance(&mut self, stamp: Stamp) -> UnixMs {
+        let Times { order_ms, floor_ms, seen_ms } = self.times();
+        let Some(floors) = stamp.floors else {
+            let now_ms = stamp.wall_ms.max(order_ms);
+            *self = Self::Latest(now_ms);
+            return now_ms;
+        };
+
+        let floor_ms = floor_ms.max(floors.time_ms);
+        let now_ms = stamp.wall_ms.max(floor_ms);
+        *self = Self::Times(Times { order_ms: order_ms.max(now_ms), floor_ms, seen_ms: seen_ms.max(now_ms) });
+        now_ms
+    }
+
+    /// Applies `ConfirmTime`.
+    pub(super) fn confirm(&mut self, wall_ms: UnixMs) {
+        *self = Self::Times(Times { floor_ms: wall_ms, seen_ms: wall_ms, ..self.times() });
+    }
+}
+
+/// Says which rows have waited long enough. The index covers rows that a wrong clock dated in the future.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Cutoff {
+    /// The rows that are dated before this time.
+    pub(crate) before_ms: UnixMs,
+    /// The rows that were written up to this Raft index.
+    pub(crate) until_index: u64,
+}
+
+impl Cutoff {
+    /// Returns a cutoff by dates alone.
+    pub(crate) const fn before(before_ms: UnixMs) -> Self {
+        Self { before_ms, until_index: 0 }
+    }
+
+    /// Whether it covers a row of this date. `row_key` begins with the Raft index at which the row was written.
+    pub(crate) fn covers(self, row_key: &[u8], time_ms: UnixMs) -> bool {
+        let index = row_key.first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
+        time_ms < self.before_ms || index.is_some_and(|index| index <= self.until_index)
+    }
+}

@@ -1,0 +1,63 @@
+//! Has the uploads counted that an earlier version began, so that quotas cover them. It looks once per term.
+//!
+//! Not here: the counting (see `state::upload_usage`).
+
+use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
+
+use consensus::{Rows, StoreError};
+use wire::ids::{BucketId, WriteId};
+use wire::status::Failure;
+
+use super::reclaim::{propose, worked};
+use crate::command::CountUploads;
+use crate::leases::LeaderMemory;
+use crate::schema::{UPLOAD_ORDER, USAGE};
+use crate::server::Om;
+use crate::state::upload_usage::{UPLOADS_COUNTED_MAX, upload_usage_key};
+use crate::state::{RowsExt, after};
+
+pub(super) async fn count(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
+    if memory.are_uploads_counted.load(Ordering::Relaxed) {
+        return Ok(0);
+    }
+
+    let (mut next, mut done) = (Some(Vec::new()), 0);
+    while next.is_some() {
+        let uploads = uncounted(&om.applied_view()?, &mut next).map_err(|error| om.fault(&error))?;
+        if uploads.is_empty() {
+            tokio::task::yield_now().await;
+        } else if let Some(reply) = propose(om, CountUploads { uploads: uploads.clone() }).await? {
+            done += worked(&reply);
+        } else {
+            // One of them needs a damaged row. Count the others.
+            for upload in uploads {
+                done += propose(om, CountUploads { uploads: vec![upload] }).await?.as_ref().map_or(0, worked);
+            }
+        }
+    }
+
+    memory.are_uploads_counted.store(true, Ordering::Relaxed);
+    Ok(done)
+}
+
+/// Returns the uploads without counters in the page at `next`, and sets `next` to the following page or to None.
+fn uncounted(rows: &impl Rows, next: &mut Option<Vec<u8>>) -> Result<Vec<(BucketId, WriteId)>, StoreError> {
+    let from = next.take().unwrap_or_default();
+    let (mut uploads, mut seen) = (Vec::new(), 0);
+    rows.scan_readable(UPLOAD_ORDER, &from, None, &mut |row_key, value| {
+        if let (Some(bucket), Some(upload)) = (row_key.first_chunk(), value.first_chunk()) {
+            let upload = WriteId::from_row_key(*upload);
+            match rows.contains(USAGE, &upload_usage_key(upload)) {
+                Ok(false) => uploads.push((BucketId(u64::from_be_bytes(*bucket)), upload)),
+                Ok(true) | Err(StoreError::Corrupt { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+
+        seen += 1;
+        *next = (seen == UPLOADS_COUNTED_MAX).then(|| after(row_key));
+        Ok(if next.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })?;
+    Ok(uploads)
+}

@@ -18,12 +18,14 @@ use wire::operator::ClockReport;
 
 use crate::config::OmConfig;
 use crate::lock_clock::LockClock;
-use crate::operators::COUNTED_MAX;
 use crate::schema::{
     BUCKET, BucketRow, ClockRow, KEY, KeyRow, META, META_CLOCK, SearchPlace, VERSION, VersionRow, decode,
 };
 use crate::state::lifecycle::Search;
 use crate::state::{RowsExt, bucket_config, end_of};
+
+/// Maximum number of rows that are read in the search. Status is asked often.
+const ROWS_MAX: usize = 10_000;
 
 /// Compares the wall clock with the times that OM knows.
 pub(crate) fn report(
@@ -64,7 +66,7 @@ pub(crate) fn awaits_confirmation(
     clock: ClockReport,
 ) -> Result<bool, StoreError> {
     let Some(judged_ms) = clock.judged_ms else { return Ok(false) };
-    let mut search = DueSearch { view, config, judged_ms, now_ms: clock.now_ms, rows_left: COUNTED_MAX };
+    let mut search = DueSearch { view, config, judged_ms, now_ms: clock.now_ms, rows_left: ROWS_MAX };
     any_bucket(view, |BucketRow { id, settings, .. }| {
         Ok((settings.lock.is_some() && search.finds_retention(id)?)
             || (settings.documents.contains(&LIFECYCLE) && search.finds_rule(id)?))
@@ -138,7 +140,7 @@ impl DueSearch<'_> {
             now_ms: self.now_ms,
             until_ms: self.now_ms,
             rows_max: self.rows_left.max(2),
-            found_max: COUNTED_MAX,
+            found_max: ROWS_MAX,
         };
         let page = search.page(self.view, SearchPlace::default())?;
 

@@ -28,7 +28,7 @@ use wire::version_id::VersionIdKey;
 
 use crate::schema::{
     BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_VERSION_ID_KEY, OWNER, UPLOAD,
-    VERSION, Work, bucket_of_row_key, bucket_row_key, owner_row_key,
+    VERSION, Work, bucket_of_row_key, bucket_row_key, corrupt, owner_row_key,
 };
 use crate::state::{
     Bucket, Current, Reply, RowsExt, Stop, Txn, access, after, bucket_config, end_of, upload_usage, volume,
@@ -70,6 +70,15 @@ pub(crate) fn resolve(
         }
     }
     Err(Rejection::NoSuchBucket.into())
+}
+
+/// Returns the bucket with this id, unless it was deleted.
+pub(crate) fn by_id(rows: &impl Rows, id: BucketId) -> Result<Option<Bucket>, Stop> {
+    let Some(row_key) = rows.get(BUCKET_ID, &id.to_be_bytes())? else { return Ok(None) };
+    let (volume, name) = bucket_of_row_key(&row_key)
+        .and_then(|(volume, name)| Some((VolumeName::new(volume).ok()?, name)))
+        .ok_or_else(|| corrupt(BUCKET_ID, &id.to_be_bytes()))?;
+    Ok(Some(resolve(rows, volume, name)?.0))
 }
 
 /// Refuses a link at (volume, name) to `source` that would lead to itself, or through too many others.

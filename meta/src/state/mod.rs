@@ -467,7 +467,7 @@ fn run(txn: &mut Txn<'_, '_>, command: Command) -> Result<Reply, StoreError> {
         Command::BeginHandover(body) => deletion::begin_handover(txn, &body),
         Command::FinishHandover(body) => deletion::finish_handover(txn, &body),
         Command::ExpireUploads(body) => multipart::expire_completed(txn, &body),
-        Command::CountUploads(body) => settled(txn, |txn| upload_usage::count_earlier(txn, &body)),
+        Command::CountUploads(body) => settled(txn, |txn| multipart::count_earlier(txn, &body)),
         // It changes only the clock.
         Command::ConfirmTime(_) => Ok(Reply::Done),
         Command::PutUser(body) => access::put_user(txn, body),

@@ -30,7 +30,7 @@ use wire::om::{
     PartPage, PartRun, Rejection, UploadCompleted, VersionName,
 };
 
-use crate::command::ExpireUploads;
+use crate::command::{CountUploads, ExpireUploads};
 use crate::schema::{
     KeyRest, KeyRow, KeyState, PART, PartRow, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER, UploadDoneRow, UploadRow,
     Work, decode, part_row_key, upload_order_row_key, upload_row_key,
@@ -39,7 +39,7 @@ use crate::state::checksum::{PartSums, combine, etag_of, value_of};
 use crate::state::key::Taken;
 use crate::state::version::{self, Cause};
 use crate::state::{
-    Reply, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock, upload_usage, work,
+    Bucket, Reply, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock, upload_usage, work,
 };
 
 /// Maximum number of completed uploads that one command forgets. Each takes two rows.
@@ -67,7 +67,11 @@ pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateUpload) -> Result<Rep
     // Refuse what Complete would refuse. The default retention is added then.
     lock::settings_of_new(&bucket, command.options.settings.clone(), txn.retention_ms)?;
     let upload = command.context.write_id();
-    upload_usage::begin(txn, &bucket, &command.key, upload)?;
+
+    // The objects of a bucket with all the keys that it may have can still be overwritten, by one upload each.
+    let is_exempt = bucket.quota.count.is_none() || is_sole_overwrite(txn, &bucket, &command.key)?;
+    upload_usage::begin(txn, &bucket, upload, is_exempt)?;
+
     let row = UploadRow {
         key: command.key,
         created_index: txn.index,
@@ -84,6 +88,27 @@ pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateUpload) -> Result<Rep
     let order_key = upload_order_row_key(bucket.id, row.key.as_bytes(), txn.index);
     txn.put_bytes(UPLOAD_ORDER, &order_key, &upload.to_row_key())?;
     Ok(Reply::Upload(upload))
+}
+
+/// Whether a new upload would replace an object for which no other upload is in progress.
+fn is_sole_overwrite(rows: &impl Rows, bucket: &Bucket, key: &KeyName) -> Result<bool, StoreError> {
+    let [from, to] = [0, u64::MAX].map(|index| upload_order_row_key(bucket.id, key.as_bytes(), index));
+    Ok(version::replaced(rows, bucket, key)?.is_some()
+        && rows.seek(UPLOAD_ORDER, &from, Some(&to))?.is_none())
+}
+
+/// Applies `CountUploads`.
+pub(crate) fn count_earlier(txn: &mut Txn<'_, '_>, command: &CountUploads) -> Result<Reply, Stop> {
+    let mut counted = 0;
+    for (bucket, upload) in command.uploads.iter().copied().take(upload_usage::UPLOADS_COUNTED_MAX) {
+        let row = txn.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
+        if row.is_some_and(|row| row.completed.is_none())
+            && let Some(bucket) = bucket::by_id(txn, bucket)?
+        {
+            counted += u32::from(upload_usage::adopt(txn, &bucket, upload)?);
+        }
+    }
+    Ok(Reply::Worked(counted))
 }
 
 /// Applies `CommitPart`. From now on the part's blocks belong to the upload.

@@ -10,15 +10,10 @@
 use std::ops::ControlFlow;
 
 use consensus::{Rows, StoreError};
-use wire::ids::{BucketId, WriteId};
-use wire::names::{KeyName, VolumeName};
+use wire::ids::WriteId;
 
-use crate::command::CountUploads;
-use crate::schema::{
-    BUCKET_ID, PART, PartRow, UPLOAD, UPLOAD_ORDER, USAGE, UploadRow, UsageRow, bucket_of_row_key, corrupt,
-    decode, upload_order_row_key, upload_row_key,
-};
-use crate::state::{Bucket, Reply, RowsExt, Stop, Txn, bucket, end_of, usage, version};
+use crate::schema::{PART, PartRow, USAGE, UsageRow, decode};
+use crate::state::{Bucket, RowsExt, Stop, Txn, end_of, usage};
 
 /// Maximum number of uploads that one command counts. It reads up to 10,000 parts for each.
 pub(crate) const UPLOADS_COUNTED_MAX: usize = 16;
@@ -28,32 +23,24 @@ pub(crate) fn upload_usage_key(upload: WriteId) -> Vec<u8> {
     [b"u".as_slice(), &upload.to_row_key()].concat()
 }
 
-/// Counts a new upload. Fails if a quota does not allow it.
+/// Counts a new upload. Fails if a quota does not allow it, unless it `is_exempt`.
 pub(super) fn begin(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
-    key: &KeyName,
     upload: WriteId,
+    is_exempt: bool,
 ) -> Result<(), Stop> {
     if txn.is_legacy {
         return Ok(());
     }
 
     let share = UsageRow::of_uploads(1, 0);
-    // The objects of a bucket with all the keys that it may have can still be overwritten, by one upload each.
-    if bucket.quota.count.is_some() && !is_sole_overwrite(txn, bucket, key)? {
+    if !is_exempt {
         usage::check_quota(txn, bucket, share)?;
     }
 
     txn.usage.add(bucket, share);
     Ok(txn.put(USAGE, &upload_usage_key(upload), &share)?)
-}
-
-/// Whether a new upload would replace an object for which no other upload is in progress.
-fn is_sole_overwrite(rows: &impl Rows, bucket: &Bucket, key: &KeyName) -> Result<bool, StoreError> {
-    let [from, to] = [0, u64::MAX].map(|index| upload_order_row_key(bucket.id, key.as_bytes(), index));
-    Ok(version::replaced(rows, bucket, key)?.is_some()
-        && rows.seek(UPLOAD_ORDER, &from, Some(&to))?.is_none())
 }
 
 /// Counts a part of `size` bytes in place of one of `old_size`. Fails if a quota does not allow it.
@@ -93,23 +80,17 @@ pub(super) fn end_all(txn: &mut Txn<'_, '_>, bucket: &Bucket) -> Result<(), Stor
     Ok(())
 }
 
-/// Applies `CountUploads`. Their parts are stored already, so they may exceed a quota.
-pub(super) fn count_earlier(txn: &mut Txn<'_, '_>, command: &CountUploads) -> Result<Reply, Stop> {
-    let mut counted = 0;
-    for (bucket, upload) in command.uploads.iter().copied().take(UPLOADS_COUNTED_MAX) {
-        let row_key = upload_usage_key(upload);
-        let row = txn.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
-        if row.is_none_or(|row| row.completed.is_some()) || txn.contains(USAGE, &row_key)? {
-            continue;
-        }
-        let Some(bucket) = bucket_by_id(txn, bucket)? else { continue };
-
-        let share = UsageRow::of_uploads(1, part_bytes(txn, upload)? as i64);
-        txn.put(USAGE, &row_key, &share)?;
-        txn.usage.add(&bucket, share);
-        counted += 1;
+/// Counts an upload that an earlier version began, even beyond a quota. Returns false if it was counted before.
+pub(super) fn adopt(txn: &mut Txn<'_, '_>, bucket: &Bucket, upload: WriteId) -> Result<bool, StoreError> {
+    let row_key = upload_usage_key(upload);
+    if txn.contains(USAGE, &row_key)? {
+        return Ok(false);
     }
-    Ok(Reply::Worked(counted))
+
+    let share = UsageRow::of_uploads(1, part_bytes(txn, upload)? as i64);
+    txn.put(USAGE, &row_key, &share)?;
+    txn.usage.add(bucket, share);
+    Ok(true)
 }
 
 /// Returns the total size of an upload's parts.
@@ -124,12 +105,4 @@ pub(super) fn part_bytes(rows: &impl Rows, upload: WriteId) -> Result<u64, Store
         ControlFlow::Continue(())
     })?;
     fault.map_or(Ok(bytes), Err)
-}
-
-fn bucket_by_id(rows: &impl Rows, id: BucketId) -> Result<Option<Bucket>, Stop> {
-    let Some(row_key) = rows.get(BUCKET_ID, &id.to_be_bytes())? else { return Ok(None) };
-    let (volume, name) = bucket_of_row_key(&row_key)
-        .and_then(|(volume, name)| Some((VolumeName::new(volume).ok()?, name)))
-        .ok_or_else(|| corrupt(BUCKET_ID, &id.to_be_bytes()))?;
-    Ok(Some(bucket::resolve(rows, volume, name)?.0))
 }

@@ -30,16 +30,16 @@ use wire::om::{
     PartPage, PartRun, Rejection, UploadCompleted, VersionName,
 };
 
-use crate::command::ExpireUploads;
+use crate::command::{CountUploads, ExpireUploads};
 use crate::schema::{
     KeyRest, KeyRow, KeyState, PART, PartRow, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER, UploadDoneRow, UploadRow,
-    UsageRow, Work, decode, part_row_key, upload_order_row_key, upload_row_key,
+    Work, decode, part_row_key, upload_order_row_key, upload_row_key,
 };
 use crate::state::checksum::{PartSums, combine, etag_of, value_of};
 use crate::state::key::Taken;
 use crate::state::version::{self, Cause};
 use crate::state::{
-    Reply, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock, usage, work,
+    Bucket, Reply, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock, upload_usage, work,
 };
 
 /// Maximum number of completed uploads that one command forgets. Each takes two rows.
@@ -65,8 +65,13 @@ pub(crate) fn get(
 pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateUpload) -> Result<Reply, Stop> {
     let bucket = bucket::check(txn, txn.current, &command.bucket)?;
     // Refuse what Complete would refuse. The default retention is added then.
-    lock::settings_of_new(&bucket, command.options.settings.clone(), txn.now_ms)?;
+    lock::settings_of_new(&bucket, command.options.settings.clone(), txn.retention_ms)?;
     let upload = command.context.write_id();
+
+    // The objects of a bucket with all the keys that it may have can still be overwritten, by one upload each.
+    let is_exempt = bucket.quota.count.is_none() || is_sole_overwrite(txn, &bucket, &command.key)?;
+    upload_usage::begin(txn, &bucket, upload, is_exempt)?;
+
     let row = UploadRow {
         key: command.key,
         created_index: txn.index,
@@ -85,6 +90,27 @@ pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateUpload) -> Result<Rep
     Ok(Reply::Upload(upload))
 }
 
+/// Whether a new upload would replace an object for which no other upload is in progress.
+fn is_sole_overwrite(rows: &impl Rows, bucket: &Bucket, key: &KeyName) -> Result<bool, StoreError> {
+    let [from, to] = [0, u64::MAX].map(|index| upload_order_row_key(bucket.id, key.as_bytes(), index));
+    Ok(version::replaced(rows, bucket, key)?.is_some()
+        && rows.seek(UPLOAD_ORDER, &from, Some(&to))?.is_none())
+}
+
+/// Applies `CountUploads`.
+pub(crate) fn count_earlier(txn: &mut Txn<'_, '_>, command: &CountUploads) -> Result<Reply, Stop> {
+    let mut counted = 0;
+    for (bucket, upload) in command.uploads.iter().copied().take(upload_usage::UPLOADS_COUNTED_MAX) {
+        let row = txn.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
+        if row.is_some_and(|row| row.completed.is_none())
+            && let Some(bucket) = bucket::by_id(txn, bucket)?
+        {
+            counted += u32::from(upload_usage::adopt(txn, &bucket, upload)?);
+        }
+    }
+    Ok(Reply::Worked(counted))
+}
+
 /// Applies `CommitPart`. From now on the part's blocks belong to the upload.
 pub(crate) fn commit_part(txn: &mut Txn<'_, '_>, command: CommitPart) -> Result<Reply, Stop> {
     let bucket = bucket::check(txn, txn.current, &command.bucket)?;
@@ -100,11 +126,10 @@ pub(crate) fn commit_part(txn: &mut Txn<'_, '_>, command: CommitPart) -> Result<
     };
     let row_key = part_row_key(command.upload, command.part);
     let old = txn.row::<PartRow>(PART, &row_key)?;
-    // Parts do not count towards the quota. But if a part alone exceeds it, refuse it now, before more are
-    // sent.
-    usage::check_quota(txn, &bucket, UsageRow { bytes: command.size as i64, ..UsageRow::default() })?;
+    let old_size = old.as_ref().map_or(0, |old| old.size);
+    upload_usage::replace_part(txn, &bucket, command.upload, old_size, command.size)?;
     loans.store(txn)?;
-    block::own(txn, &command.blocks, command.upload, bucket.id, &command.key)?;
+    block::own(txn, &command.blocks, command.upload, &bucket, &command.key)?;
     let row = PartRow {
         size: command.size,
         etag: command.etag,
@@ -138,7 +163,7 @@ pub(crate) fn complete(txn: &mut Txn<'_, '_>, command: &CompleteUpload) -> Resul
     let size = parts.iter().map(|(_, row)| row.size).sum();
     check_expected(command, size, &sums)?;
 
-    let version = txn.version();
+    let version = txn.key_version(&bucket);
     let checksums = object_checksums(upload.checksum, &sums);
     let wanted = upload.checksum.map_or(ChecksumAlgorithm::Crc64Nvme, |(algorithm, _)| algorithm);
     let completed = UploadCompleted {
@@ -148,9 +173,9 @@ pub(crate) fn complete(txn: &mut Txn<'_, '_>, command: &CompleteUpload) -> Resul
         size,
         version_name: bucket.is_versioning_enabled().then(|| VersionName::Id(version.at(txn.now_ms))),
     };
-    let settings = lock::settings_of_new(&bucket, upload.options.settings.clone(), txn.now_ms)?;
-    let condition = command.condition.clone();
-    version::replace_current(txn, &bucket, &command.key, Cause::Complete, condition, |txn| {
+    let settings = lock::settings_of_new(&bucket, upload.options.settings.clone(), txn.retention_ms)?;
+    upload_usage::end(txn, &bucket, command.upload)?;
+    version::replace_current(txn, &bucket, &command.key, Cause::Complete, command.condition.clone(), |txn| {
         let blocks = parts.iter().flat_map(|(_, row)| row.blocks.iter().copied());
         let data = layout::store(txn, command.upload, blocks)?;
         Ok(Some(KeyRow {
@@ -379,6 +404,7 @@ pub(crate) fn runs_contain(runs: &[(u32, u32)], number: u32) -> bool {
 pub(crate) fn abort(txn: &mut Txn<'_, '_>, command: &AbortUpload) -> Result<Reply, Stop> {
     let bucket = bucket::check(txn, txn.current, &command.bucket)?;
     let row = get(txn, bucket.id, &command.key, command.upload)?;
+    upload_usage::end(txn, &bucket, command.upload)?;
     drop_upload(txn, bucket.id, command.upload, &row)?;
     Ok(Reply::Done)
 }

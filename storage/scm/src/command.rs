@@ -55,6 +55,8 @@ pub(crate) enum Command {
     KeepReplica(KeepReplica),
     /// Makes an INVALID replica VALID, because it has the last copy of a block.
     ReinstateReplica(ReinstateReplica),
+    /// Follows a clock that was set back to this time.
+    SetClockBack(UnixMs),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

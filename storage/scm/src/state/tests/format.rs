@@ -72,6 +72,7 @@ fn commands_of_the_third_version_decode() {
             "reinstate_replica",
             Command::ReinstateReplica(ReinstateReplica { container, replica, stored: Generation(1) }),
         ),
+        ("set_clock_back", Command::SetClockBack(5)),
     ];
     for (name, command) in commands {
         let bytes = encode(&command);

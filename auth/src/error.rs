@@ -7,6 +7,7 @@
 use http::StatusCode;
 
 use crate::date;
+use crate::redact::REDACTED;
 
 /// Status of a presigned URL whose `X-Amz-Expires` is a number out of range. AWS answers 400 with the same code; the
 /// public S3 suite demands 403 (`test_object_raw_get_x_amz_expires_out_*`), and no client reads the difference.
@@ -32,15 +33,12 @@ pub enum AuthError {
         "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query string parameter or the Authorization header should be specified"
     )]
     SeveralMechanisms {
-        /// The `Authorization` header, if it is one of them.
-        authorization: Option<String>,
+        /// Whether the `Authorization` header is one of them.
+        has_header: bool,
     },
     /// The `Authorization` header has a scheme that S3 does not know.
     #[error("Unsupported Authorization Type")]
-    UnsupportedAuthorization {
-        /// The header.
-        value: String,
-    },
+    UnsupportedAuthorization,
     /// SigV2 in the `Authorization` header, or in the query if the settings forbid it.
     #[error("The authorization mechanism you have provided is not supported. Please use AWS4-HMAC-SHA256.")]
     SigV2Refused,
@@ -222,7 +220,7 @@ pub enum AuthError {
     },
 }
 
-/// What we signed and what the client sent, so that the client can compare.
+/// What we signed, without credentials, so that the client can compare.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mismatch {
     /// Access key id.
@@ -231,8 +229,6 @@ pub struct Mismatch {
     pub string_to_sign: String,
     /// The canonical request that it covers, for SigV4.
     pub canonical_request: Option<String>,
-    /// The signature sent.
-    pub signature_provided: String,
     /// What the client should check first.
     pub hint: String,
 }
@@ -262,7 +258,7 @@ impl AuthError {
             | E::NotYetValid { .. }
             | E::HeadersNotSigned { .. } => ("AccessDenied", FORBIDDEN),
             E::SeveralMechanisms { .. }
-            | E::UnsupportedAuthorization { .. }
+            | E::UnsupportedAuthorization
             | E::InvalidContentSha256 { .. }
             | E::DuplicateHeader { .. }
             | E::FormIncomplete { .. }
@@ -292,8 +288,9 @@ impl AuthError {
     pub fn details(&self) -> Vec<(&'static str, String)> {
         use AuthError as E;
         match self {
-            E::SeveralMechanisms { authorization: Some(value) } => argument("Authorization", value),
-            E::UnsupportedAuthorization { value } => argument("Authorization", value),
+            E::SeveralMechanisms { has_header: true } | E::UnsupportedAuthorization => {
+                argument("Authorization", REDACTED)
+            }
             E::InvalidContentSha256 { value } => argument("x-amz-content-sha256", value),
             E::InvalidDecodedLength { value } => argument("x-amz-decoded-content-length", value),
             E::HeaderMalformed { region: Some(region), .. }
@@ -328,7 +325,7 @@ impl AuthError {
             ],
             E::AccessDenied
             | E::MissingDate
-            | E::SeveralMechanisms { authorization: None }
+            | E::SeveralMechanisms { has_header: false }
             | E::SigV2Refused
             | E::HeaderMalformed { region: None, .. }
             | E::QueryMalformed { region: None, .. }
@@ -354,7 +351,8 @@ impl Mismatch {
         let mut details = vec![
             ("AWSAccessKeyId", self.access_key.clone()),
             ("StringToSign", self.string_to_sign.clone()),
-            ("SignatureProvided", self.signature_provided.clone()),
+            // The signature may be valid for another request, as when a link is used with the wrong method.
+            ("SignatureProvided", REDACTED.to_owned()),
             ("StringToSignBytes", spaced_hex(&self.string_to_sign)),
         ];
         if let Some(canonical) = &self.canonical_request {

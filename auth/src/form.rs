@@ -26,7 +26,7 @@ pub fn parse_form<'a>(
     }
     match (v4.iter().any(Option::is_some), v2.iter().any(Option::is_some)) {
         (false, false) => Ok(Presented::Anonymous(Payload::Unsigned)),
-        (true, true) => Err(AuthError::SeveralMechanisms { authorization: None }),
+        (true, true) => Err(AuthError::SeveralMechanisms { has_header: false }),
         (true, false) => {
             let [algorithm, credential, date, signature] = V4_FIELDS.map(needed);
             PresentedV4::from_form(algorithm?, credential?, date?, signature?, settings).map(Presented::V4)

@@ -23,7 +23,7 @@
 //! `uri` decodes and encodes the URI; `chunk` decodes framed bodies; `payload` tells how the body is
 //! protected; `key` has the secrets; `date` parses dates; `error` has every error with its S3 code.
 //! `identity`, `action` and `question` describe a request to the authorizer, `acl` and `policy` are the
-//! rules, `authorize` decides, and `explain` says why.
+//! rules, `authorize` decides, and `explain` says why. `redact` keeps credentials out of answers and logs.
 //!
 //! Invariants:
 //! * Nothing here does I/O, reads a clock or panics on input.
@@ -48,6 +48,7 @@ mod parse;
 mod payload;
 mod policy;
 mod question;
+pub mod redact;
 mod settings;
 mod uri;
 mod v2;

@@ -67,15 +67,11 @@ pub fn parse(parts: &Parts, now_ms: UnixMs, settings: &Settings) -> Result<Prese
     let now_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
 
     match (authorization, in_query.v4, in_query.v2) {
-        (Some(value), true, _) | (Some(value), _, true) => Err(AuthError::SeveralMechanisms {
-            authorization: Some(clip(&String::from_utf8_lossy(value.as_bytes()))),
-        }),
-        (None, true, true) => Err(AuthError::SeveralMechanisms { authorization: None }),
+        (Some(_), true, _) | (Some(_), _, true) => Err(AuthError::SeveralMechanisms { has_header: true }),
+        (None, true, true) => Err(AuthError::SeveralMechanisms { has_header: false }),
         (Some(value), false, false) => {
             refuse_session_token(parts, query)?;
-            let value = value.to_str().map_err(|_| AuthError::UnsupportedAuthorization {
-                value: "not printable ASCII".to_owned(),
-            })?;
+            let value = value.to_str().map_err(|_| AuthError::UnsupportedAuthorization)?;
             authorization_header(parts, value.trim(), now_ms, settings)
         }
         (None, true, false) => {
@@ -126,7 +122,7 @@ fn authorization_header(
             Err(AuthError::NotImplemented { what: "AWS4-ECDSA-P256-SHA256 (SigV4A)".to_owned() })
         }
         "AWS" if rest.contains(':') => Err(AuthError::SigV2Refused),
-        _ => Err(AuthError::UnsupportedAuthorization { value: clip(value) }),
+        _ => Err(AuthError::UnsupportedAuthorization),
     }
 }
 

@@ -21,6 +21,7 @@ use crate::error::{AuthError, Mismatch, clip};
 use crate::key::{SecretKey, same_signature, sign_v2};
 use crate::parse;
 use crate::payload::Payload;
+use crate::redact::{self, REDACTED};
 use crate::settings::Settings;
 use crate::uri;
 use crate::v4::ACCESS_KEY_BYTES_MAX;
@@ -191,9 +192,11 @@ impl PresentedV2 {
         }
         Err(AuthError::SignatureDoesNotMatch(Box::new(Mismatch {
             access_key: self.access_key.clone(),
-            string_to_sign: string_to_sign.to_owned(),
+            string_to_sign: match self.scheme {
+                Scheme::FormV2 => REDACTED.to_owned(),
+                _ => redact::string_to_sign_v2(string_to_sign),
+            },
             canonical_request: None,
-            signature_provided: clip(&self.signature),
             hint: "Check your secret access key and signing method.".to_owned(),
         })))
     }

@@ -22,6 +22,7 @@ use crate::error::{AuthError, Mismatch, clip};
 use crate::key::{SigningKey, same_signature};
 use crate::parse::{self, X_AMZ_CONTENT_SHA256};
 use crate::payload::Payload;
+use crate::redact::{self, REDACTED};
 use crate::settings::{PRESIGN_EXPIRES_S_MAX, Settings};
 use crate::uri;
 use crate::verified::{Scheme, Signature, Verified};
@@ -254,9 +255,8 @@ impl PresentedV4 {
         }
         Err(AuthError::SignatureDoesNotMatch(Box::new(Mismatch {
             access_key: self.access_key.clone(),
-            string_to_sign: clip(policy),
+            string_to_sign: REDACTED.to_owned(),
             canonical_request: None,
-            signature_provided: clip(&self.signature),
             hint: "Check your secret access key and signing method.".to_owned(),
         })))
     }
@@ -291,11 +291,13 @@ impl PresentedV4 {
                     .to_owned()
             }
         };
+
+        // The digest is that of the redacted text too. With the real one, a weak password could be guessed offline.
+        let canonical_request = redact::canonical_request(&canonical_request);
         AuthError::SignatureDoesNotMatch(Box::new(Mismatch {
             access_key: self.access_key.clone(),
-            string_to_sign: self.string_to_sign(&canonical_request),
-            canonical_request: Some(String::from_utf8_lossy(&canonical_request).into_owned()),
-            signature_provided: clip(&self.signature),
+            string_to_sign: self.string_to_sign(canonical_request.as_bytes()),
+            canonical_request: Some(canonical_request),
             hint,
         }))
     }

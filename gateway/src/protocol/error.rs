@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 
+use auth::redact::{self, REDACTED};
 use auth::{AuthError, Identity, PolicyError};
 use client::service::CallError;
 use http::StatusCode;
@@ -93,10 +94,14 @@ impl S3Error {
         Self { is_of_sts: true, ..self }
     }
 
-    /// 400 InvalidArgument about one parameter or header.
+    /// 400 InvalidArgument about one parameter or header. Credentials are not repeated.
     pub(crate) fn invalid_argument(message: impl Into<String>, name: &str, value: &str) -> Self {
         let error = Self::bad_request("InvalidArgument", message).with("ArgumentName", name);
-        if value.is_empty() { error } else { error.with("ArgumentValue", clip(value)) }
+        match value {
+            "" => error,
+            _ if redact::is_credential(name) => error.with("ArgumentValue", REDACTED),
+            _ => error.with("ArgumentValue", clip(&String::from_utf8_lossy(&redact::urls(value.as_bytes())))),
+        }
     }
 
     /// 400 InvalidRequest.

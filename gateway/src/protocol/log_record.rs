@@ -9,15 +9,14 @@
 //!
 //! Not here: which requests are logged (see `bucket_log`).
 
-use std::borrow::Cow;
 use std::fmt::Display;
 use std::net::IpAddr;
 
-use auth::Scheme;
+use auth::{Scheme, redact};
 use client::http::tls::TlsSession;
 use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
-use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
 use wire::clock::UnixMs;
 
 use crate::protocol::response::{HOST_ID, RequestId};
@@ -30,14 +29,6 @@ const QUOTED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\');
 const BARE: &AsciiSet = &QUOTED.add(b' ');
 /// Characters that are escaped in a key.
 const IN_KEY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
-/// Query parameters whose values are not written, in lower case.
-const SECRETS: [&str; 5] = [
-    "signature",
-    "x-amz-copy-source-server-side-encryption-customer-key",
-    "x-amz-security-token",
-    "x-amz-server-side-encryption-customer-key",
-    "x-amz-signature",
-];
 
 /// What a line says.
 #[derive(Debug, Clone)]
@@ -156,41 +147,14 @@ fn bare(text: &str) -> String {
     escaped(text.as_bytes(), BARE)
 }
 
+/// Quotes a text without its credentials. A `Referer` has some if the page was opened by a presigned URL.
 fn quoted(text: &[u8]) -> String {
-    format!("\"{}\"", escaped(&without_secrets(text), QUOTED))
+    format!("\"{}\"", escaped(&redact::urls(text), QUOTED))
 }
 
 fn escaped(text: &[u8], set: &'static AsciiSet) -> String {
     let text = &text[..text.len().min(TEXT_BYTES_MAX)];
     if text.is_empty() { "-".to_owned() } else { percent_encode(text, set).to_string() }
-}
-
-/// Replaces the secrets in the query of a URL. A `Referer` can have them too: a page that was opened by a signed URL sends
-/// that with the requests for its images.
-fn without_secrets(text: &[u8]) -> Cow<'_, [u8]> {
-    let is_secret = |piece: &&[u8]| {
-        let name = piece.split(|byte| *byte == b'=').next().unwrap_or_default();
-        let name = String::from_utf8_lossy(name);
-        let name = percent_decode_str(&name).decode_utf8_lossy().to_ascii_lowercase();
-        SECRETS.contains(&name.as_str())
-    };
-    let is_joint = |byte: &u8| matches!(byte, b'?' | b'&' | b';' | b'#' | b' ');
-    if !text.split(is_joint).any(|piece| is_secret(&piece)) {
-        return Cow::Borrowed(text);
-    }
-    let mut shown = Vec::with_capacity(text.len());
-    for piece in text.split_inclusive(is_joint) {
-        let joint = piece.last().filter(|byte| is_joint(byte));
-        let inner = &piece[..piece.len() - usize::from(joint.is_some())];
-        if is_secret(&inner) {
-            shown.extend_from_slice(inner.split(|byte| *byte == b'=').next().unwrap_or_default());
-            shown.extend_from_slice(b"=XXXXXXXX");
-        } else {
-            shown.extend_from_slice(inner);
-        }
-        shown.extend(joint);
-    }
-    Cow::Owned(shown)
 }
 
 #[cfg(test)]
@@ -282,7 +246,7 @@ mod tests {
             ("https://a.test/?X-Amz-Signature=0a#top", "https://a.test/?X-Amz-Signature=XXXXXXXX#top"),
             ("/b/signature?prefix=signature", "/b/signature?prefix=signature"),
         ] {
-            assert_eq!(String::from_utf8_lossy(&without_secrets(text.as_bytes())), expected);
+            assert_eq!(String::from_utf8_lossy(&redact::urls(text.as_bytes())), expected);
         }
     }
 }

@@ -193,9 +193,9 @@ fn read_length(min: &Value, max: &Value) -> Result<Condition, S3Error> {
     }
 }
 
-/// Writes a condition as errors show it. Operators and logs see these errors, so a client's encryption key is left out.
+/// Writes a condition as errors show it. Operators and logs see these errors, so credentials are left out.
 fn shown(operator: &str, first: &str, second: &str) -> String {
-    let is_secret = first.to_ascii_lowercase().ends_with("-customer-key");
+    let is_secret = auth::redact::is_credential(first.trim_start_matches('$'));
     let second = if is_secret { "***" } else { second };
     clip(&format!("[\"{operator}\", \"{first}\", \"{second}\"]"))
 }

@@ -2,8 +2,10 @@
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
+use client::http::Throttled;
 use client::service::CallError;
 use http::StatusCode;
+use http::header::RETRY_AFTER;
 use serde::{Deserialize, Serialize};
 use wire::om::Rejection;
 use wire::status::{Failure, Status};
@@ -17,6 +19,9 @@ pub enum ApiError {
     /// The proof is valid, but its owner may not call this.
     #[error("{0}")]
     Forbidden(&'static str),
+    /// The caller has sent too many wrong signatures.
+    #[error(transparent)]
+    Throttled(#[from] Throttled),
     /// A parameter or the body cannot be understood.
     #[error("{0}")]
     BadRequest(String),
@@ -84,6 +89,7 @@ impl ApiError {
         match self {
             Self::Unauthenticated(_) => (StatusCode::UNAUTHORIZED, "unauthenticated"),
             Self::Forbidden(_) => (StatusCode::FORBIDDEN, "forbidden"),
+            Self::Throttled(_) => (StatusCode::TOO_MANY_REQUESTS, "too_many_attempts"),
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad_request"),
             Self::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
             Self::NoRoute(_) => (StatusCode::NOT_FOUND, "no_route"),
@@ -111,6 +117,10 @@ impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let (status, code) = self.parts();
         let body = ErrorBody { code: code.to_owned(), message: self.to_string() };
-        (status, Json(body)).into_response()
+        let retry_after = match self {
+            Self::Throttled(throttled) => Some([(RETRY_AFTER, throttled.retry_after_s)]),
+            _ => None,
+        };
+        (status, retry_after, Json(body)).into_response()
     }
 }

@@ -23,8 +23,9 @@
 //! Not here: other users (only root administers); secrets in OM (the API must work without a leader, too).
 
 use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 
-use client::http::Standing;
+use client::http::{Seat, Sender, Throttle};
 use http::header::{AUTHORIZATION, HeaderValue};
 use http::request::Parts;
 use parking_lot::Mutex;
@@ -57,6 +58,8 @@ pub struct Root {
     pub secret_key: String,
     /// The region that root signs for.
     pub region: String,
+    /// The limit of wrong signatures, which all ports of the process share.
+    pub throttle: Arc<Throttle>,
 }
 
 impl std::fmt::Debug for Root {
@@ -183,8 +186,8 @@ impl Verifier {
             None => self.verify_root(head, now_ms)?,
         };
         self.seen.lock().insert(nonce, now_ms)?;
-        if let Some(standing) = head.extensions.get::<Standing>() {
-            standing.prove();
+        if let Some(seat) = head.extensions.get::<Seat>() {
+            seat.take(if text.starts_with(SCHEME) { "cluster key" } else { "root" });
         }
         Ok(body)
     }
@@ -227,16 +230,21 @@ impl Verifier {
         else {
             return Err(wrong());
         };
+        // This comes first. Otherwise root's secret could be tried under any number of access keys, each with its own limit.
+        if presented.access_key() != root.access_key {
+            return Err(wrong());
+        }
+
+        let sender = head.extensions.get::<Sender>().copied().unwrap_or_default();
+        let mut attempt = root.throttle.begin(sender, &root.access_key)?;
         let key = auth::SigningKey::derive(
             &auth::SecretKey::new(root.secret_key.clone()),
             presented.day(),
             presented.region(),
             presented.service(),
         );
-        presented.verify(head, &key.ok_or_else(wrong)?).map_err(|_| wrong())?;
-        if presented.access_key() != root.access_key {
-            return Err(ApiError::Forbidden("only the root user administers"));
-        }
+        attempt.record(presented.verify(head, &key.ok_or_else(wrong)?))?.map_err(|_| wrong())?;
+
         let auth::Payload::Signed(hash) = presented.payload() else {
             return Err(ApiError::Unauthenticated("the body must be signed: send x-amz-content-sha256"));
         };

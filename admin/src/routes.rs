@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{RawPathParams, Request, State};
@@ -31,6 +32,8 @@ use crate::{
 
 /// Maximum size of a call's body in bytes.
 const BODY_BYTES_MAX: usize = 64 << 10;
+/// How long a call's body may take to arrive.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The path of a group's backup. It answers bytes, not JSON, so it is not in [`ROUTES`].
 const BACKUP_PATH: &str = "/api/v1/groups/{group}/backup";
 
@@ -171,7 +174,9 @@ async fn perform(
     handler: Option<Handler>,
 ) -> Answer {
     let proof = operators.verifier.verify(head, clock::now_ms())?;
-    let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(|error| {
+    let body = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
+    let body = body.map_err(|_| ApiError::BadRequest("the body did not arrive in time".to_owned()))?;
+    let body = body.map_err(|error| {
         if error.is::<LengthLimitError>() {
             ApiError::TooLarge(BODY_BYTES_MAX)
         } else {

@@ -394,7 +394,12 @@ fn api() -> Api {
 fn api_with(gateways: impl Fn(Arc<Fake>) -> Option<Gateways>) -> Api {
     let fake = Arc::new(Fake::default());
     let key = ClusterKey::new(ClusterId(Uuid::from_u128(1)), [7; 32]);
-    let root = Root { access_key: "ROOTKEY".into(), secret_key: SECRET.into(), region: "us-east-1".into() };
+    let root = Root {
+        access_key: "ROOTKEY".into(),
+        secret_key: SECRET.into(),
+        region: "us-east-1".into(),
+        throttle: Arc::default(),
+    };
     let owner = UserId("root".into());
     let operators = Operators::new(fake.clone(), fake.clone(), key.clone(), Some(root), owner, 90);
     operators.set_backups(fake.clone());
@@ -967,6 +972,6 @@ async fn root_may_sign_as_for_s3_and_nobody_else() {
         assert_eq!(api.send(request).await.0, StatusCode::UNAUTHORIZED);
     }
     let (status, _) = api.send(signed_by("OTHERKEY", SECRET, path, query, body, now_ms)).await;
-    assert_eq!(status, StatusCode::FORBIDDEN);
+    assert_eq!(status, StatusCode::UNAUTHORIZED, "the answer must not confirm the secret");
     assert_eq!(api.fake.calls.lock().len(), 1);
 }

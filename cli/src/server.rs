@@ -21,12 +21,13 @@ use std::time::Duration;
 
 use admin::Readiness;
 use anyhow::{Context, bail};
+use axum::extract::ConnectInfo;
 use clap::Args;
-use client::http;
 use client::http::tls::{Tls, TlsFiles};
+use client::http::{self, Sender, Throttle};
 use client::service::CallError;
 use client::session::Session;
-use gateway::{AccessLog, Gateway, GatewayConfig, KeyService};
+use gateway::{AccessLog, Gateway, GatewayConfig, KeyService, Network};
 use platform::disk::{LOST_AND_FOUND, close_to_others, make_private};
 use platform::{memory, open_files};
 use tokio::net::TcpListener;
@@ -200,8 +201,10 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let stopping = CancellationToken::new();
     // The API needs clients that the roles make, but health must answer before that.
     let api: Arc<OnceLock<axum::Router>> = Arc::default();
+    let throttle = Arc::new(Throttle::default());
     let operators = tokio::spawn({
-        let router = admin::router(readiness.clone(), metrics).fallback_service(late(api.clone()));
+        let router = admin::router(readiness.clone(), metrics)
+            .fallback_service(late(api.clone(), config.trusted_proxies()?));
         http::serve_operators(admin_listener, admin_tls, router, stopping.clone().cancelled_owned())
     });
 
@@ -226,6 +229,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
             access_key: root.access_key.clone(),
             secret_key: root.secret_key.clone(),
             region: config.s3.region.clone(),
+            throttle: throttle.clone(),
         };
         let key = ClusterKey::new(cluster.id, cluster.key()?);
         let owner = root_user(&cluster).id;
@@ -244,7 +248,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     }
     // Other nodes may take long to start, so a signal ends the wait.
     let started = tokio::select! {
-        gateway = begin_serving(&config, &cluster, &root, &roles, &readiness) => Some(gateway?),
+        gateway = begin_serving(&config, &cluster, &root, &roles, &readiness, throttle) => Some(gateway?),
         () = stop.wait() => None,
     };
     let mut s3 = None;
@@ -302,9 +306,18 @@ fn scheme(tls: &Option<Arc<Tls>>) -> &'static str {
     if tls.is_some() { "https" } else { "http" }
 }
 
-/// Returns a service that answers 404 until `api` is set.
+/// Returns who is charged if a call to the admin API has a wrong signature.
+fn sender_of(request: &axum::extract::Request, proxies: &[Network]) -> Sender {
+    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip());
+    let proxy = peer.filter(|peer| proxies.iter().any(|proxy| proxy.contains(*peer)));
+    let forwarded = proxy.and_then(|_| gateway::client_address(request.headers(), proxies));
+    Sender { address: forwarded.or(peer), is_console: false }
+}
+
+/// Returns a service that passes calls on to `api`, each with its sender. It answers 404 until `api` is set.
 fn late(
     api: Arc<OnceLock<axum::Router>>,
+    proxies: Vec<Network>,
 ) -> impl tower::Service<
     axum::extract::Request,
     Response = axum::response::Response,
@@ -314,7 +327,9 @@ fn late(
 + Send
 + Sync
 + 'static {
-    tower::service_fn(move |request| {
+    tower::service_fn(move |mut request| {
+        let sender = sender_of(&request, &proxies);
+        request.extensions_mut().insert(sender);
         let api = api.get().cloned();
         async move {
             match api {
@@ -332,6 +347,7 @@ async fn begin_serving(
     root: &Credentials,
     roles: &Roles,
     readiness: &Readiness,
+    throttle: Arc<Throttle>,
 ) -> anyhow::Result<Option<Arc<Gateway>>> {
     roles.wait_ready(readiness).await;
     if !config.has_role(Role::Gateway) {
@@ -353,7 +369,8 @@ async fn begin_serving(
     // If kept, it would be renewed, although OM has just ended it.
     drop(session);
     readiness.wait_for("the gateway");
-    let gateway = Gateway::new(gateway_config(config, roles)?, roles.om.clone(), roles.datanodes.clone());
+    let settings = GatewayConfig { throttle, ..gateway_config(config, roles)? };
+    let gateway = Gateway::new(settings, roles.om.clone(), roles.datanodes.clone());
     Ok(Some(gateway.await.context("start the gateway")?))
 }
 

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! * `routes`: the table of routes, and the path that every request takes.
-//! * `session`: who is signed in, and how often one may try.
+//! * `session`: who is signed in, and how a request proves it.
 //! * `keys`: signs requests with Signature Version 4.
 //! * `pass`: the two routes that pass requests on, and links to share an object.
 //! * `files`: the page itself. `dist/` holds it as built from `web/`, so that `cargo build` needs no Node.
@@ -16,7 +16,7 @@
 //!
 //! Invariants:
 //! * Every route but signing in needs a session. None answers a request that another site's page has caused.
-//! * Secrets stay in this process. The browser has only the name of its session, which scripts cannot read.
+//! * Secrets stay in this process. The browser has only the cookie and the token of its session. Neither works alone.
 //! * No object is shown as a page or run as a script of the console, whatever it says of itself.
 //!
 //! Not here: the listener (the caller serves the router), S3 and the admin API ([`Doors`] leads there).
@@ -35,7 +35,8 @@ use async_trait::async_trait;
 use axum::extract::Request;
 use axum::response::Response;
 
-pub use routes::{CONSOLE_HEADER, ROUTES, Route, SIGN_IN, router};
+pub use routes::{ROUTES, Route, SIGN_IN, router};
+pub use session::CONSOLE_HEADER;
 
 /// The ways from the console to what it shows.
 #[async_trait]

@@ -22,7 +22,7 @@ use serde::Deserialize;
 
 use crate::Settings;
 use crate::refusal::Refusal;
-use crate::routes::{Answer, Call, Console, json};
+use crate::routes::{Answer, Call, Console, json, read_body};
 
 /// The headers of a browser's request that S3 gets, besides `x-amz-`. Browsers add others by themselves, and some of them, such as
 /// Cache-Control, would be stored with an object.
@@ -70,11 +70,7 @@ pub(crate) async fn s3(console: &Console, call: Call) -> Answer {
         &mut headers,
         SignableBody::UnsignedPayload,
     )?;
-    for name in FORWARDED.map(HeaderName::from_static) {
-        for value in head.headers.get_all(&name) {
-            headers.append(&name, value.clone());
-        }
-    }
+    copy_forwarded(&head.headers, &mut headers);
     let mut request = Request::new(body);
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = target.into();
@@ -82,6 +78,21 @@ pub(crate) async fn s3(console: &Console, call: Call) -> Answer {
     let mut answer = console.doors.s3(request, call.peer).await;
     disarm(&head.method, answer.headers_mut());
     Ok(answer)
+}
+
+/// Copies the headers in which a proxy describes the browser's connection.
+pub(crate) fn copy_forwarded(from: &HeaderMap, to: &mut HeaderMap) {
+    for name in FORWARDED.map(HeaderName::from_static) {
+        for value in from.get_all(&name) {
+            to.append(&name, value.clone());
+        }
+    }
+}
+
+/// Makes the ticket for a preview or a download.
+pub(crate) fn ticket(call: &Call) -> Answer {
+    let ticket = call.session.ticket(target_of(call.request.uri())?.as_str());
+    Ok(Json(serde_json::json!({ "ticket": ticket })).into_response())
 }
 
 /// Keeps a browser from showing an object as a page of the console, or running it as its script: whoever may write an object would
@@ -108,8 +119,7 @@ pub(crate) async fn admin(console: &Console, call: Call) -> Answer {
     let joint = if target.query().is_some() { '&' } else { '?' };
     let target = format!("{target}{joint}challenge={}", String::from_utf8_lossy(&challenge));
     let (head, body) = call.request.into_parts();
-    let body =
-        to_bytes(body, CALL_BYTES_MAX).await.map_err(|_| Refusal::BadRequest("The body is too long."))?;
+    let body = read_body(body, CALL_BYTES_MAX).await?;
     // The admin API takes a signature only once, and those of two equal calls in the same second would be equal.
     let nonce = HeaderValue::from(u64::from_le_bytes(wire::random::array()));
     let mut headers = HeaderMap::from_iter([(NONCE, nonce)]);
@@ -122,9 +132,15 @@ pub(crate) async fn admin(console: &Console, call: Call) -> Answer {
     Ok(console.doors.admin(request).await)
 }
 
+/// Splits the query of a request into its beginning and the ticket at its end, if there is one.
+pub(crate) fn split_ticket(uri: &Uri) -> (&str, Option<&str>) {
+    let query = uri.query().unwrap_or_default();
+    query.split_once("&ticket=").map_or((query, None), |(rest, ticket)| (rest, Some(ticket)))
+}
+
 /// Returns the target that a request names.
-fn target_of(uri: &Uri) -> Result<PathAndQuery, Refusal> {
-    let given = uri.query().and_then(|query| query.strip_prefix("to=")).ok_or(BAD_TARGET)?;
+pub(crate) fn target_of(uri: &Uri) -> Result<PathAndQuery, Refusal> {
+    let given = split_ticket(uri).0.strip_prefix("to=").ok_or(BAD_TARGET)?;
     target(&percent_decode_str(given).decode_utf8().map_err(|_| BAD_TARGET)?)
 }
 

@@ -17,6 +17,8 @@ pub(crate) enum Refusal {
     TooManyAttempts,
     #[error("{0}")]
     BadRequest(&'static str),
+    #[error("The body did not arrive in time. Nothing was changed.")]
+    TooSlow,
     #[error("The console has no such route.")]
     NoRoute,
     #[error("The store does not answer yet. Nothing was changed.")]
@@ -31,6 +33,7 @@ impl IntoResponse for Refusal {
             Self::WrongKeys => (StatusCode::FORBIDDEN, "wrong_keys"),
             Self::TooManyAttempts => (StatusCode::TOO_MANY_REQUESTS, "too_many_attempts"),
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad_request"),
+            Self::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too_slow"),
             Self::NoRoute => (StatusCode::NOT_FOUND, "no_route"),
             Self::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
         };

@@ -12,30 +12,32 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_sigv4::http_request::SignableBody;
 use axum::body::{Body, to_bytes};
 use axum::extract::{ConnectInfo, Request};
 use axum::response::{IntoResponse, Response};
 use axum::{Json, Router};
-use client::http::Standing;
+use client::http::Seat;
 use http::header::{CACHE_CONTROL, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use http_body_util::BodyExt;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::keys::Keys;
 use crate::refusal::Refusal;
-use crate::session::{Session, Sessions};
+use crate::session::{CONSOLE_HEADER, Session, Sessions};
 use crate::{Doors, Settings, docs, files, pass};
 
-/// Requests that may change something must have this header, with any value.
-pub const CONSOLE_HEADER: &str = "x-ferrozone-console";
 /// The only route that needs no session: `{access_key, secret_key}`.
 pub const SIGN_IN: (Method, &str) = (Method::POST, "/api/session");
 
 /// Maximum size of a JSON body in bytes. Request targets are the longest part.
 const JSON_BYTES_MAX: usize = 32 << 10;
+/// How long a JSON body may take to arrive.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of S3's answer to the first request of a session.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
@@ -72,6 +74,11 @@ pub const ROUTES: &[Route] = &[
         methods: &[Method::GET, Method::POST, Method::PUT],
         path: "/api/admin",
         handler: |console, call| Box::pin(async move { pass::admin(&console, call).await }),
+    },
+    Route {
+        methods: &[Method::GET],
+        path: "/api/ticket",
+        handler: |_, call| Box::pin(async move { pass::ticket(&call) }),
     },
     Route {
         methods: &[Method::POST],
@@ -121,13 +128,25 @@ async fn perform(console: Arc<Console>, path: &str, request: Request) -> Answer 
     if (request.method(), path) == (&SIGN_IN.0, SIGN_IN.1) {
         return sign_in(&console, peer, request).await;
     }
-    let session = console.sessions.find(request.headers())?;
-    if let Some(standing) = request.extensions().get::<Standing>() {
-        standing.prove();
+
+    let session = find_session(&console.sessions, path, &request)?;
+    if let Some(seat) = request.extensions().get::<Seat>() {
+        seat.take(session.keys.access_key());
     }
     let route = ROUTES.iter().find(|route| route.path == path && route.methods.contains(request.method()));
     let handler = route.ok_or(Refusal::NoRoute)?.handler;
     handler(console, Call { session, peer, request }).await
+}
+
+/// Returns the session of a request. A ticket can replace the token only for reading from S3.
+fn find_session(sessions: &Sessions, path: &str, request: &Request) -> Result<Arc<Session>, Refusal> {
+    let is_download = path == "/api/s3" && [Method::GET, Method::HEAD].contains(request.method());
+    match pass::split_ticket(request.uri()) {
+        (_, Some(ticket)) if is_download => {
+            sessions.find_by_ticket(request.headers(), pass::target_of(request.uri())?.as_str(), ticket)
+        }
+        _ => sessions.find(request.headers()),
+    }
 }
 
 /// Refuses a request that a page of another site has caused.
@@ -144,9 +163,26 @@ fn refuse_foreign(method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
     }
 }
 
+/// Reads a short body within a deadline.
+pub(crate) async fn read_body(mut body: Body, bytes_max: usize) -> Result<Vec<u8>, Refusal> {
+    let read = async {
+        let mut bytes = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|_| Refusal::BadRequest("The body broke off."))?;
+            let Some(data) = frame.data_ref() else { continue };
+            if bytes.len() + data.len() > bytes_max {
+                return Err(Refusal::BadRequest("The body is too long."));
+            }
+            // The data is copied, because a frame of one byte can keep a whole buffer of the connection in memory.
+            bytes.extend_from_slice(data);
+        }
+        Ok(bytes)
+    };
+    tokio::time::timeout(BODY_TIMEOUT, read).await.map_err(|_| Refusal::TooSlow)?
+}
+
 pub(crate) async fn json<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
-    let bytes =
-        to_bytes(body, JSON_BYTES_MAX).await.map_err(|_| Refusal::BadRequest("The body is too long."))?;
+    let bytes = read_body(body, JSON_BYTES_MAX).await?;
     serde_json::from_slice(&bytes)
         .map_err(|_| Refusal::BadRequest("The body is not the JSON that this needs."))
 }
@@ -161,10 +197,12 @@ struct SignIn {
 async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> Answer {
     let (head, body) = request.into_parts();
     let SignIn { access_key, secret_key } = json(body).await?;
-    console.sessions.attempt(peer, &access_key)?;
     let keys = Keys::new(access_key, secret_key, console.settings.region.clone());
+
+    // The gateway limits wrong secrets, so it must learn the address that a proxy reports.
     let mut check = Request::new(Body::empty());
     keys.sign("GET", "/", check.headers_mut(), SignableBody::empty())?;
+    pass::copy_forwarded(&head.headers, check.headers_mut());
     let answer = console.doors.s3(check, peer).await;
     match answer.status() {
         StatusCode::OK => {}
@@ -177,14 +215,15 @@ async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> Answer {
             }
         }
         StatusCode::BAD_REQUEST => return Err(Refusal::WrongKeys),
+        StatusCode::TOO_MANY_REQUESTS => return Err(Refusal::TooManyAttempts),
         _ => return Err(Refusal::Unavailable),
     }
-    console.sessions.forgive(peer, keys.access_key());
+
     tracing::info!(access_key = keys.access_key(), %peer, "signed in to the console");
     console.sessions.end(&head.headers);
     let came_by_https = head.headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
-    let cookie = console.sessions.begin(keys, console.settings.is_secure || came_by_https);
-    Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)]).into_response())
+    let (cookie, token) = console.sessions.begin(keys, console.settings.is_secure || came_by_https);
+    Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)], [(CONSOLE_HEADER, token)]).into_response())
 }
 
 fn sign_out(console: &Console, call: &Call) -> Response {

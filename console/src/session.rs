@@ -1,17 +1,21 @@
 //! Who is signed in. Sessions and their keys are kept in memory alone, so they end with the process at the latest.
 //!
+//! Browsers send a cookie to every port of a host, so the cookie only names a session. A request must also show the session's
+//! token, which the page keeps in the storage of its origin. Previews and downloads cannot send headers. Their URLs carry a ticket
+//! instead, which is valid for reading one target in one session.
+//!
 //! Invariants:
 //! * A session ends after [`SESSION_MS`], when its user signs out, or when the user has begun [`SESSIONS_PER_KEY_MAX`] newer ones.
 //!   Its keys are checked with every request anyway, so a key that is taken away stops working at once.
 //! * Signing in always makes a new session, so nobody can prepare one for somebody else.
-//! * Only a limited number of wrong secrets can be tried.
+//! * No session is found or ended by its cookie alone.
 //!
-//! Not here: whether keys are right (see `routes`).
+//! Not here: whether keys are right (see `routes`), the limit of wrong secrets (the gateway applies it).
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 
+use hmac::{Hmac, KeyInit, Mac};
 use http::HeaderMap;
 use http::header::COOKIE;
 use parking_lot::Mutex;
@@ -21,6 +25,8 @@ use wire::clock;
 use crate::keys::Keys;
 use crate::refusal::Refusal;
 
+/// The header with the token of a session, both in the answer to signing in and in later requests. Signing in needs it with any value.
+pub const CONSOLE_HEADER: &str = "x-ferrozone-console";
 /// The cookie with the name of a session. It has no path, so a browser sends it only to the folder of the API. But it does so for
 /// every port of the host.
 const COOKIE_NAME: &str = "ferrozone-session";
@@ -28,57 +34,30 @@ const COOKIE_NAME: &str = "ferrozone-session";
 const SESSION_MS: u64 = 12 * 3_600_000;
 /// Maximum number of sessions with the same access key. The oldest one ends for a new one.
 const SESSIONS_PER_KEY_MAX: usize = 32;
-/// How long attempts to sign in are counted together.
-const WINDOW_MS: u64 = 60_000;
-/// Maximum number of wrong secrets per window for the same access key from the same address.
-const ATTEMPTS_MAX: u32 = 10;
-/// Maximum number of access keys that may be tried per window from the same address.
-const KEYS_PER_ADDRESS_MAX: u32 = 100;
-/// Maximum number of pairs of access key and address that are counted. Nobody else can sign in until the window ends.
-const PAIRS_MAX: usize = 10_000;
 
-/// SHA-256 of a text. Sessions are looked up by that of their name, so the time that takes reveals nothing about names.
+/// SHA-256 of a text. Names, tokens and tickets are compared by their digests, so the time that takes reveals nothing about them.
 type Digested = [u8; 32];
 
 /// A signed-in user.
-#[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) keys: Keys,
+    token: Digested,
     began_ms: u64,
 }
 
-/// All sessions and the latest attempts to begin one.
-#[derive(Debug, Default)]
+/// All sessions.
+#[derive(Default)]
 pub(crate) struct Sessions {
     open: Mutex<HashMap<Digested, Arc<Session>>>,
-    attempts: Mutex<Attempts>,
-}
-
-#[derive(Debug, Default)]
-struct Attempts {
-    since_ms: u64,
-    /// By address and access key. The key is digested, because a stranger may send a long one.
-    counts: HashMap<(IpAddr, Digested), u32>,
-    keys: HashMap<IpAddr, u32>,
 }
 
 impl Sessions {
-    /// Counts an attempt to sign in as a wrong one. Refuses it if there were too many.
-    pub(crate) fn attempt(&self, peer: IpAddr, access_key: &str) -> Result<(), Refusal> {
-        self.attempts.lock().count(peer, access_key, steady_ms())
-    }
-
-    /// Takes an attempt back, because its secret was right.
-    pub(crate) fn forgive(&self, peer: IpAddr, access_key: &str) {
-        self.attempts.lock().forgive(peer, access_key);
-    }
-
-    /// Begins a session. Returns the value of `Set-Cookie`.
-    pub(crate) fn begin(&self, keys: Keys, is_secure: bool) -> String {
-        let name = hex::encode(wire::random::array::<32>());
-        self.insert(&name, Session { keys, began_ms: steady_ms() });
+    /// Begins a session. Returns the value of `Set-Cookie` and the token.
+    pub(crate) fn begin(&self, keys: Keys, is_secure: bool) -> (String, String) {
+        let [name, token] = [(); 2].map(|()| hex::encode(wire::random::array::<32>()));
+        self.insert(&name, Session { keys, token: digest(&token), began_ms: steady_ms() });
         let secure = if is_secure { "; Secure" } else { "" };
-        format!("{COOKIE_NAME}={name}; HttpOnly; SameSite=Strict{secure}")
+        (format!("{COOKIE_NAME}={name}; HttpOnly; SameSite=Strict{secure}"), token)
     }
 
     fn insert(&self, name: &str, session: Session) {
@@ -95,59 +74,52 @@ impl Sessions {
         open.insert(digest(name), Arc::new(session));
     }
 
-    /// Returns the session that a request belongs to.
+    /// Returns the session whose cookie and token a request has.
     pub(crate) fn find(&self, headers: &HeaderMap) -> Result<Arc<Session>, Refusal> {
-        let mut names = names(headers);
-        let name = names.next().ok_or(Refusal::NoSession)?;
-        // Scripts of other programs on this host can add cookies. One of them could name the session of another user, who
-        // would then get what this user stores.
-        if names.any(|other| other != name) {
-            return Err(Refusal::BadRequest(
-                "Another program on this host has set the console's cookie, too. Delete this host's cookies, then sign in.",
-            ));
-        }
-        let found = self.open.lock().get(&digest(name)).cloned();
-        found.filter(|session| session.is_open(steady_ms())).ok_or(Refusal::NoSession)
+        let token = headers.get(CONSOLE_HEADER).and_then(|value| value.to_str().ok());
+        let token = digest(token.ok_or(Refusal::NoSession)?);
+        self.find_by(headers, |session| session.token == token)
     }
 
-    /// Ends the session of a request. Returns the value of `Set-Cookie` that removes its name.
+    /// Returns the session whose cookie a request has, if it made this ticket for this target.
+    pub(crate) fn find_by_ticket(
+        &self,
+        headers: &HeaderMap,
+        target: &str,
+        ticket: &str,
+    ) -> Result<Arc<Session>, Refusal> {
+        self.find_by(headers, |session| digest(&session.ticket(target)) == digest(ticket))
+    }
+
+    /// Other programs on this host can add cookies that name other sessions. `is_proven` holds for none of those.
+    fn find_by(
+        &self,
+        headers: &HeaderMap,
+        is_proven: impl Fn(&Session) -> bool,
+    ) -> Result<Arc<Session>, Refusal> {
+        let mut named = names(headers).filter_map(|name| self.open.lock().get(&digest(name)).cloned());
+        named.find(|session| session.is_open(steady_ms()) && is_proven(session)).ok_or(Refusal::NoSession)
+    }
+
+    /// Ends the session whose cookie and token a request has. Returns the value of `Set-Cookie` that removes its name.
     pub(crate) fn end(&self, headers: &HeaderMap) -> String {
-        let mut open = self.open.lock();
-        for name in names(headers) {
-            open.remove(&digest(name));
+        if let Ok(session) = self.find(headers) {
+            self.open.lock().retain(|_, other| !Arc::ptr_eq(other, &session));
         }
         format!("{COOKIE_NAME}=; HttpOnly; SameSite=Strict; Max-Age=0")
     }
 }
 
 impl Session {
+    /// Returns the ticket for reading an S3 target in this session.
+    pub(crate) fn ticket(&self, target: &str) -> String {
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.token).expect("HMAC takes keys of any size");
+        mac.update(target.as_bytes());
+        hex::encode(mac.finalize().into_bytes())
+    }
+
     fn is_open(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.began_ms) < SESSION_MS
-    }
-}
-
-impl Attempts {
-    fn count(&mut self, peer: IpAddr, access_key: &str, now_ms: u64) -> Result<(), Refusal> {
-        if now_ms.saturating_sub(self.since_ms) >= WINDOW_MS {
-            *self = Self { since_ms: now_ms, ..Self::default() };
-        }
-        let pair = (peer, digest(access_key));
-        if !self.counts.contains_key(&pair) {
-            let keys = self.keys.get(&peer).copied().unwrap_or_default();
-            if keys >= KEYS_PER_ADDRESS_MAX || self.counts.len() >= PAIRS_MAX {
-                return Err(Refusal::TooManyAttempts);
-            }
-            self.keys.insert(peer, keys + 1);
-        }
-        let count = self.counts.entry(pair).or_default();
-        *count += 1;
-        if *count > ATTEMPTS_MAX { Err(Refusal::TooManyAttempts) } else { Ok(()) }
-    }
-
-    fn forgive(&mut self, peer: IpAddr, access_key: &str) {
-        if let Some(count) = self.counts.get_mut(&(peer, digest(access_key))) {
-            *count = count.saturating_sub(1);
-        }
     }
 }
 
@@ -172,28 +144,29 @@ mod tests {
 
     fn session(access_key: &str, began_ms: u64) -> Session {
         let keys = Keys::new(access_key.to_owned(), "secret".to_owned(), "r".to_owned());
-        Session { keys, began_ms }
+        Session { keys, token: digest("token"), began_ms }
     }
 
     fn cookie(text: &str) -> HeaderMap {
-        HeaderMap::from_iter([(COOKIE, text.parse().unwrap())])
+        HeaderMap::from_iter([
+            (COOKIE, text.parse().unwrap()),
+            (CONSOLE_HEADER.parse().unwrap(), "token".parse().unwrap()),
+        ])
     }
 
     #[test]
     fn a_session_ends_by_time_by_its_user_and_for_newer_ones() {
         let sessions = Sessions::default();
-        let cookie_of = |set: &str| cookie(&format!("a=b; {}", set.split(';').next().unwrap()));
-        let keys = || session("a", 0).keys;
-        let first = cookie_of(&sessions.begin(keys(), false));
+        sessions.insert("first", session("a", steady_ms()));
+        let (planted, _) = sessions.begin(session("stranger", 0).keys, false);
+        let first = cookie(&format!("a=b; {planted}; {COOKIE_NAME}=first"));
         assert_eq!(sessions.find(&first).unwrap().keys.access_key(), "a");
         assert!(
             sessions.find(&cookie("ferrozone-session=00")).is_err()
                 && sessions.find(&HeaderMap::new()).is_err()
         );
-        let two = cookie("ferrozone-session=00; ferrozone-session=01");
-        assert!(matches!(sessions.find(&two), Err(Refusal::BadRequest(_))), "one of them is a stranger's");
         sessions.end(&first);
-        assert_eq!(sessions.find(&first).unwrap_err(), Refusal::NoSession);
+        assert_eq!(sessions.find(&first).err(), Some(Refusal::NoSession));
 
         assert!(session("a", 5).is_open(4 + SESSION_MS) && !session("a", 5).is_open(5 + SESSION_MS));
 
@@ -204,31 +177,5 @@ mod tests {
         }
         let is_known = |name: &str| sessions.find(&cookie(&format!("{COOKIE_NAME}={name}"))).is_ok();
         assert!(!is_known("0") && is_known("1") && is_known("other"));
-    }
-
-    #[test]
-    fn attempts_are_limited_for_each_key_and_address() {
-        let mut attempts = Attempts::default();
-        let [here, there] = ["10.0.0.1", "10.0.0.2"].map(|address| address.parse().unwrap());
-        for _ in 0..ATTEMPTS_MAX {
-            attempts.count(here, "a", WINDOW_MS).unwrap();
-            attempts.forgive(here, "a");
-        }
-        for _ in 0..ATTEMPTS_MAX {
-            attempts.count(here, "a", WINDOW_MS).unwrap();
-        }
-        assert_eq!(attempts.count(here, "a", WINDOW_MS), Err(Refusal::TooManyAttempts));
-        attempts.count(there, "a", WINDOW_MS).unwrap();
-        attempts.count(here, "b", WINDOW_MS).unwrap();
-        attempts.count(here, "a", 2 * WINDOW_MS).unwrap();
-        for number in 0..2 * KEYS_PER_ADDRESS_MAX {
-            let _ = attempts.count(here, &number.to_string(), 2 * WINDOW_MS);
-        }
-        attempts.count(there, "c", 2 * WINDOW_MS).unwrap();
-        assert_eq!(attempts.counts.len(), 1 + KEYS_PER_ADDRESS_MAX as usize);
-        for number in 0..2 * PAIRS_MAX as u32 {
-            let _ = attempts.count(std::net::Ipv4Addr::from_bits(number).into(), "d", 2 * WINDOW_MS);
-        }
-        assert_eq!(attempts.counts.len(), PAIRS_MAX);
     }
 }

@@ -36,6 +36,9 @@ impl Doors for Fake {
             return (StatusCode::FORBIDDEN, "<Error><Code>SignatureDoesNotMatch</Code></Error>")
                 .into_response();
         }
+        if proof.contains("Credential=throttled/") {
+            return StatusCode::TOO_MANY_REQUESTS.into_response();
+        }
         if proof.contains("Credential=limited/") {
             return (StatusCode::FORBIDDEN, "<Error><Code>AccessDenied</Code></Error>").into_response();
         }
@@ -72,13 +75,13 @@ async fn sign_in(console: &Router, access_key: &str) -> Response {
     console.clone().oneshot(request).await.unwrap()
 }
 
-/// Signs in and returns the cookie that the browser sends from then on.
-async fn cookie(console: &Router) -> String {
+/// Signs in and returns the cookie and the token that the browser sends from then on.
+async fn session(console: &Router) -> (String, String) {
     let answer = sign_in(console, "user").await;
     assert_eq!(answer.status(), StatusCode::NO_CONTENT);
     let set = answer.headers()[SET_COOKIE].to_str().unwrap();
     assert!(set.ends_with("; HttpOnly; SameSite=Strict"), "{set}");
-    set.split(';').next().unwrap().to_owned()
+    (set.split(';').next().unwrap().to_owned(), answer.headers()[CONSOLE_HEADER].to_str().unwrap().to_owned())
 }
 
 async fn text(answer: Response) -> String {
@@ -88,7 +91,7 @@ async fn text(answer: Response) -> String {
 #[tokio::test]
 async fn no_route_answers_strangers_or_other_sites() {
     let (fake, console) = console();
-    let cookie = cookie(&console).await;
+    let (cookie, token) = session(&console).await;
     fake.seen.lock().clear();
     let forged = format!("ferrozone-session={}", "0".repeat(64));
     let mut routes: Vec<(Method, &str)> = ROUTES
@@ -101,7 +104,7 @@ async fn no_route_answers_strangers_or_other_sites() {
         let status = async |headers: &[(&str, &str)]| {
             console.clone().oneshot(request(method, path, headers, "{}")).await.unwrap().status()
         };
-        let own = (CONSOLE_HEADER, "1");
+        let own = (CONSOLE_HEADER, token.as_str());
         assert_eq!(status(&[own]).await, StatusCode::UNAUTHORIZED, "{method} {path} without a session");
         assert_eq!(
             status(&[own, ("cookie", &forged)]).await,
@@ -119,40 +122,65 @@ async fn no_route_answers_strangers_or_other_sites() {
     }
     assert_eq!(fake.seen.lock().len(), 0, "a refused request went on");
     let body = "{\"access_key\":\"user\",\"secret_key\":\"s\"}";
-    for headers in [&[][..], &[(CONSOLE_HEADER, "1"), ("sec-fetch-site", "cross-site")]] {
+    for headers in [&[][..], &[(CONSOLE_HEADER, token.as_str()), ("sec-fetch-site", "cross-site")]] {
         let answer = console.clone().oneshot(request(&SIGN_IN.0, SIGN_IN.1, headers, body)).await.unwrap();
         assert_eq!(answer.status(), StatusCode::FORBIDDEN, "signing in from another site");
     }
 }
 
 #[tokio::test]
-async fn signing_in_needs_keys_that_s3_accepts_and_is_limited() {
+async fn signing_in_needs_keys_that_s3_accepts() {
     let (_, console) = console();
     let refused = sign_in(&console, "wrong").await;
     assert_eq!(refused.status(), StatusCode::FORBIDDEN);
     assert!(!refused.headers().contains_key(SET_COOKIE) && text(refused).await.contains("wrong_keys"));
     let limited = sign_in(&console, "limited").await;
     assert_eq!(limited.status(), StatusCode::NO_CONTENT, "a user who may not list buckets");
-    let mut tries = 1;
-    while sign_in(&console, "wrong").await.status() == StatusCode::FORBIDDEN {
-        tries += 1;
-        assert!(tries < 100, "nobody counts");
-    }
-    assert_eq!(sign_in(&console, "wrong").await.status(), StatusCode::TOO_MANY_REQUESTS);
-    for _ in 0..100 {
-        assert_eq!(
-            sign_in(&console, "user").await.status(),
-            StatusCode::NO_CONTENT,
-            "only wrong secrets count"
-        );
+    assert_eq!(sign_in(&console, "throttled").await.status(), StatusCode::TOO_MANY_REQUESTS);
+}
+
+#[tokio::test]
+async fn the_cookie_opens_no_route_and_a_ticket_only_its_own_target() {
+    let (_, console) = console();
+    let (cookie, token) = session(&console).await;
+    let (other_cookie, other_token) = session(&console).await;
+    let send = async |method: &Method, path: &str, cookie: &str, token: &str| {
+        let headers = [("cookie", cookie), (CONSOLE_HEADER, token), ("sec-fetch-site", "same-origin")];
+        let body = r#"{"access_key":"thief","secret_key":"s"}"#;
+        console.clone().oneshot(request(method, path, &headers, body)).await.unwrap()
+    };
+    let made = text(send(&Method::GET, "/api/ticket?to=/b/k", &cookie, &token).await).await;
+    let made: serde_json::Value = serde_json::from_str(&made).unwrap();
+    let ticket = made["ticket"].as_str().unwrap();
+
+    // A thief who signs in with the cookie does not end its session.
+    assert!(send(&SIGN_IN.0, SIGN_IN.1, &cookie, "1").await.status().is_success());
+
+    let own = format!("to=/b/k&ticket={ticket}");
+    let others = [format!("to=/b/x&ticket={ticket}"), format!("to=/b/k%3Facl&ticket={ticket}")];
+    for route in ROUTES {
+        for method in route.methods {
+            for query in [own.as_str(), &others[0], &others[1], "to=/b/k", "to=/b/k&ticket="] {
+                let path = format!("{}?{query}", route.path);
+                let is_open = query == own && route.path == "/api/s3" && method.is_safe();
+                for guess in ["", "1", ticket, &other_token, cookie.split_once('=').unwrap().1] {
+                    let status = send(method, &path, &cookie, guess).await.status();
+                    assert_eq!(status, if is_open { 200 } else { 401 }, "{method} {path}");
+                }
+                for cookie in ["", &other_cookie] {
+                    assert_eq!(send(method, &path, cookie, &token).await.status(), 401, "{method} {path}");
+                }
+            }
+        }
     }
 }
 
 #[tokio::test]
 async fn a_session_ends_when_its_user_signs_out() {
     let (_, console) = console();
-    let cookie = cookie(&console).await;
-    let headers = [(CONSOLE_HEADER, "1"), ("cookie", cookie.as_str()), ("host", "store.test:9003")];
+    let (cookie, token) = session(&console).await;
+    let headers =
+        [(CONSOLE_HEADER, token.as_str()), ("cookie", cookie.as_str()), ("host", "store.test:9003")];
     let who = console.clone().oneshot(request(&Method::GET, "/api/session", &headers, "")).await.unwrap();
     let who = text(who).await;
     assert!(
@@ -168,10 +196,10 @@ async fn a_session_ends_when_its_user_signs_out() {
 #[tokio::test]
 async fn s3_gets_the_target_as_it_is_and_nothing_else_of_the_browser() {
     let (fake, console) = console();
-    let cookie = cookie(&console).await;
+    let (cookie, token) = session(&console).await;
     let headers = [
         ("cookie", cookie.as_str()),
-        (CONSOLE_HEADER, "1"),
+        (CONSOLE_HEADER, token.as_str()),
         ("content-type", "text/plain"),
         ("x-amz-meta-a", "b"),
         ("cache-control", "no-cache"),
@@ -207,7 +235,7 @@ async fn s3_gets_the_target_as_it_is_and_nothing_else_of_the_browser() {
 #[tokio::test]
 async fn only_media_keep_their_type() {
     let (_, console) = console();
-    let cookie = cookie(&console).await;
+    let (cookie, token) = session(&console).await;
     let other = "application/octet-stream";
     for (given, shown) in [
         ("image/png", "image/png"),
@@ -218,7 +246,8 @@ async fn only_media_keep_their_type() {
         ("Image/png", other),
         ("", other),
     ] {
-        let headers = [("cookie", cookie.as_str()), ("x-amz-meta-type", given)];
+        let headers =
+            [("cookie", cookie.as_str()), (CONSOLE_HEADER, token.as_str()), ("x-amz-meta-type", given)];
         let get = request(&Method::GET, "/api/s3?to=/b/k", &headers, "");
         let answer = console.clone().oneshot(get).await.unwrap();
         assert_eq!(answer.headers()[CONTENT_TYPE], shown, "{given}");
@@ -229,8 +258,8 @@ async fn only_media_keep_their_type() {
 #[tokio::test]
 async fn operators_calls_carry_the_challenge_and_sign_the_body() {
     let (fake, console) = console();
-    let cookie = cookie(&console).await;
-    let headers = [(COOKIE.as_str(), cookie.as_str()), (CONSOLE_HEADER, "1")];
+    let (cookie, token) = session(&console).await;
+    let headers = [(COOKIE.as_str(), cookie.as_str()), (CONSOLE_HEADER, token.as_str())];
     let path = "/api/admin?to=/api/v1/containers%3Fmax%3D1";
     assert_eq!(
         console.clone().oneshot(request(&Method::GET, path, &headers, "")).await.unwrap().status(),
@@ -253,8 +282,8 @@ async fn operators_calls_carry_the_challenge_and_sign_the_body() {
 #[tokio::test]
 async fn a_link_expires_and_holds_no_secret() {
     let (_, console) = console();
-    let cookie = cookie(&console).await;
-    let headers = [("cookie", cookie.as_str()), (CONSOLE_HEADER, "1"), ("host", "[::1]:9003")];
+    let (cookie, token) = session(&console).await;
+    let headers = [("cookie", cookie.as_str()), (CONSOLE_HEADER, token.as_str()), ("host", "[::1]:9003")];
     let share = async |expires_s: u64| {
         let body = format!("{{\"to\":\"/b/a%20b?versionId=1\",\"expires_s\":{expires_s}}}");
         console.clone().oneshot(request(&Method::POST, "/api/share", &headers, &body)).await.unwrap()

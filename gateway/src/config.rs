@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::http::Throttle;
 use wire::block::Replication;
 use wire::host::HostPort;
 use wire::om::{BucketInfo, StorageClass};
@@ -44,6 +45,8 @@ pub struct GatewayConfig {
     /// Trusted reverse proxies. All users behind a proxy share its address, so the limit of connections for
     /// each address does not apply to it.
     pub trusted_proxies: Vec<Network>,
+    /// The limit of wrong signatures, which all ports of the process share.
+    pub throttle: Arc<Throttle>,
     /// How long a client may take to send a request's head. This stops slow-loris attacks.
     pub header_timeout: Duration,
     /// How long a connection may stay idle before it is closed. Most clients pause for less.
@@ -88,6 +91,7 @@ impl Default for GatewayConfig {
             website_domains: vec!["s3-website.localhost".to_owned()],
             connections_max: 8192,
             trusted_proxies: Vec::new(),
+            throttle: Arc::default(),
             header_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(60),
             body_rate_min: 1024,

@@ -206,7 +206,7 @@ async fn handle(
     });
     let caller = match &found {
         Ok((route, _)) if route.is_before_authentication => Caller::Anonymous(Payload::Unsigned),
-        _ => authenticate(&gateway, Signed::Head(&parts, &target), received_ms).await?,
+        _ => authenticate(&gateway, connection.sender, Signed::Head(&parts, &target), received_ms).await?,
     };
     if let (Caller::User(_), Some(standing)) = (&caller, &connection.standing) {
         standing.prove();

@@ -63,3 +63,4 @@ pub use config::GatewayConfig;
 pub use key_service::KeyService;
 pub use network::Network;
 pub use protocol::lifecycle::read_file as read_lifecycle_file;
+pub use server::client_address;

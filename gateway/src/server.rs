@@ -31,7 +31,7 @@ use std::time::Duration;
 use auth::SIGNED_HEADERS_MAX;
 use bytes::Bytes;
 use client::http::tls::{Stream, Tls};
-use client::http::{Lobby, Standing};
+use client::http::{Lobby, Sender, Standing};
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use http::request::Parts;
@@ -134,10 +134,12 @@ impl Gateway {
 
 /// Answers one request that came over the connection `about`.
 async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source, mut about: Connection) -> Response {
+    let peer = about.address;
     if about.is_trusted {
         about.is_secure |= came_by_https(&parts.headers);
         about.address = client_address(&parts.headers, &gateway.config.trusted_proxies);
     }
+    about.sender = Sender { address: about.address.or(peer), is_console: about.is_console };
     parts.extensions.insert(about);
     dispatch::answer(gateway, parts, body).await
 }
@@ -177,6 +179,7 @@ async fn serve(
         };
         let about = Connection {
             address: Some(address.ip()),
+            sender: Sender::default(),
             is_trusted,
             is_secure: tls.is_some(),
             tls: None,
@@ -278,7 +281,7 @@ fn came_by_https(headers: &HeaderMap) -> bool {
 /// Returns the client's address as the proxies report it. Each proxy adds the address that it was called from, so the last
 /// one that is no trusted proxy is the client's. What stands before it, the client may have sent itself. None if the proxies
 /// report nothing: then no policy can permit the request by its address.
-fn client_address(headers: &HeaderMap, proxies: &[Network]) -> Option<IpAddr> {
+pub fn client_address(headers: &HeaderMap, proxies: &[Network]) -> Option<IpAddr> {
     let values = headers.get_all("x-forwarded-for").iter().collect::<Vec<_>>();
     let texts = values.iter().rev().flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
     for text in texts {

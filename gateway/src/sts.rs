@@ -46,7 +46,8 @@ async fn authenticate_form(context: &RequestContext, body: &[u8]) -> Result<Arc<
     // Only clients of S3 send this header. Others sign the digest all the same.
     parts.headers.insert("x-amz-content-sha256", digest.expect("hexadecimal digits are a header value"));
     let signed = Signed::ToSts(&parts, &context.target);
-    let caller = authenticate(&context.gateway, signed, context.received_ms).await?;
+    let caller =
+        authenticate(&context.gateway, context.connection.sender, signed, context.received_ms).await?;
     let signer = caller.identity().cloned().zip(caller.signature());
     let (user, signature) = signer.ok_or_else(|| S3Error::access_denied("The request is not signed."))?;
     if let Some(standing) = &context.connection.standing {

@@ -14,7 +14,8 @@
 //! * `rpc`: calls with one message in each direction. `upload`: streams that a service receives.
 //!   `block_stream`, `replica_stream`: the streams that a datanode receives and sends. `frame`: the frames of
 //!   these streams.
-//! * `transport`, `connect`: the calling side. `exchange`, `serve`, `lobby`: the serving side.
+//! * `transport`, `connect`: the calling side. `exchange`, `serve`, `lobby`, `seats`: the serving side.
+//! * `throttle`: limits wrong signatures on the ports of users and operators.
 //!
 //! Invariants:
 //! * No body is buffered beyond its limit: `RPC_BYTES_MAX` for messages, one frame for streams.
@@ -32,7 +33,9 @@ mod frame;
 mod lobby;
 mod replica_stream;
 mod rpc;
+mod seats;
 mod serve;
+mod throttle;
 pub mod tls;
 mod transport;
 mod upload;
@@ -46,7 +49,9 @@ pub use lobby::{Lobby, Standing, network_of};
 pub use rpc::{
     GatewayStub, OmStub, ScmStub, gateway_router, om_relay_router, om_router, scm_relay_router, scm_router,
 };
+pub use seats::Seat;
 pub use serve::{serve, serve_operators};
+pub use throttle::{Attempt, Sender, Throttle, Throttled};
 pub use transport::{Transport, TransportConfig};
 pub use upload::{Incoming, Target};
 

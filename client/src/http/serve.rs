@@ -4,6 +4,8 @@
 //! * An internal listener has at most `CONNECTIONS_MAX + UNPROVEN_MAX` connections, the operators' port at
 //!   most `OPERATORS_MAX`. More wait in the kernel's backlog. The limits are lower if the process may open
 //!   only few files.
+//! * The operators' port and the console's always accept another connection, because their lobby and their seats together
+//!   are fewer than their slots.
 //! * A connection between nodes is closed if no proven call comes within `UNPROVEN_DEADLINE`. Any connection
 //!   is closed if it sends no request in time.
 //! * Shutdown waits for requests in progress, but not forever.
@@ -17,6 +19,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::ConnectInfo;
+use futures_util::future::OptionFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
@@ -30,6 +33,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::lobby::{Lobby, Standing};
+use super::seats::{Seat, Seats};
 use super::tls::{Stream, Tls};
 
 /// Maximum number of proven connections of an internal listener when its lobby is full.
@@ -37,9 +41,11 @@ const CONNECTIONS_MAX: usize = 1024;
 /// Maximum number of connections in the lobby of an internal listener. Half of them may come from one
 /// address. That is as many calls as one process makes to another at once (`CALLS_PER_PEER_MAX`).
 const UNPROVEN_MAX: usize = 1024;
-/// Maximum number of connections of the operators' port: probes, metrics collectors, a few people. A quarter
-/// is kept for callers with a proof.
-const OPERATORS_MAX: usize = 256;
+/// Maximum number of connections of the operators' port, and of the console's. Half are for callers with a proof, and three
+/// eighths for those without. The rest is room for new connections while others are being closed.
+const OPERATORS_MAX: usize = 512;
+/// Maximum size of each buffer of a connection to these two ports in bytes. A client that does not read fills it.
+const OPERATORS_BUFFER_BYTES: usize = 64 << 10;
 /// How long a caller may take until its first proven call, including the TLS handshake.
 const UNPROVEN_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a request's head may take to arrive. An idle connection is kept for the same time.
@@ -53,6 +59,14 @@ const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(10);
 /// How long to pause after a failed accept. Usually the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// Who calls a listener.
+enum Callers {
+    /// Other nodes. They must prove themselves within a deadline.
+    Nodes,
+    /// People, their tools and probes. Those who prove themselves share these seats.
+    Operators(Arc<Seats>),
+}
+
 /// Serves calls of other nodes on `listener`, with TLS if `tls` is given. Once `shutdown` resolves, it waits
 /// for requests in progress, up to a deadline. A connection without a proven call waits in the lobby.
 pub async fn serve(
@@ -64,7 +78,7 @@ pub async fn serve(
     let guests_max = share(UNPROVEN_MAX, 8);
     let slots_max = share(CONNECTIONS_MAX, 8) + guests_max;
     let lobby = Lobby::new(guests_max, guests_max / 2);
-    serve_in(listener, tls, router, shutdown, slots_max, lobby, Some(UNPROVEN_DEADLINE)).await
+    serve_in(listener, tls, router, shutdown, slots_max, lobby, Callers::Nodes).await
 }
 
 /// Like [`serve`], for the operators' port. Its callers may have credentials other than the cluster key, or
@@ -76,8 +90,11 @@ pub async fn serve_operators(
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let slots_max = share(OPERATORS_MAX, 16);
-    let lobby = Lobby::new(slots_max / 4 * 3, slots_max / 4);
-    serve_in(listener, tls, router, shutdown, slots_max, lobby, None).await
+    // One address may fill the lobby, because it may be a proxy. It is also the first to make room for others.
+    let guests_max = slots_max / 8 * 3;
+    let lobby = Lobby::new(guests_max, guests_max);
+    serve_in(listener, tls, router, shutdown, slots_max, lobby, Callers::Operators(Seats::new(slots_max / 2)))
+        .await
 }
 
 async fn serve_in(
@@ -87,7 +104,7 @@ async fn serve_in(
     shutdown: impl Future<Output = ()>,
     slots_max: usize,
     lobby: Arc<Lobby>,
-    unproven_deadline: Option<Duration>,
+    callers: Callers,
 ) -> io::Result<()> {
     let slots = Arc::new(Semaphore::new(slots_max));
     let stop = watch::Sender::new(false);
@@ -105,13 +122,18 @@ async fn serve_in(
         match accepted {
             Ok((stream, address)) => {
                 let standing = lobby.enter(address.ip());
+                let (unproven_deadline, seat) = match &callers {
+                    Callers::Nodes => (Some(UNPROVEN_DEADLINE), None),
+                    Callers::Operators(seats) => (None, Some(seats.offer(standing.clone()))),
+                };
                 let (tls, router, stop) = (tls.clone(), router.clone(), stop.subscribe());
                 task::spawn(async move {
-                    let serving = serve_connection(stream, tls, router, stop, standing.clone());
+                    let serving = serve_connection(stream, tls, router, stop, standing.clone(), seat.clone());
                     tokio::select! {
                         biased;
                         () = serving => {}
                         () = unwelcome(standing, unproven_deadline) => {}
+                        Some(()) = OptionFuture::from(seat.as_ref().map(Seat::lost)) => {}
                     }
                     drop(slot);
                 });
@@ -156,6 +178,7 @@ async fn serve_connection(
     router: Router,
     mut stop: watch::Receiver<bool>,
     standing: Standing,
+    seat: Option<Seat>,
 ) {
     // Small answers must not wait for the peer's delayed acknowledgement.
     let _ = stream.set_nodelay(true);
@@ -176,9 +199,16 @@ async fn serve_connection(
         .header_read_timeout(HEADER_DEADLINE)
         .max_header_size(HEADER_BYTES_MAX)
         .max_headers(HEADERS_MAX);
+    if seat.is_some() {
+        builder.max_buf_size(OPERATORS_BUFFER_BYTES);
+    }
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: http::Request<Incoming>| {
-        request.extensions_mut().insert(standing.clone());
+        if let Some(seat) = &seat {
+            request.extensions_mut().insert(seat.clone());
+        } else {
+            request.extensions_mut().insert(standing.clone());
+        }
         request.extensions_mut().insert(ConnectInfo(peer));
         router.call(request)
     });

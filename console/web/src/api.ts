@@ -2,8 +2,14 @@
 
 import { exact, visible } from "./format";
 
-/** What every request that changes something must have. */
-const HEADERS = { "x-ferrozone-console": "1" };
+const TOKEN_HEADER = "x-ferrozone-console";
+/** Where the session's token is stored. Unlike a cookie, it is hidden from other ports. A proxy may serve a console under each path. */
+const TOKEN_ITEM = `ferrozone-token ${location.pathname}`;
+
+/** The headers that every request must have. The token is read each time, because another tab may have signed in again. */
+export function sessionHeaders(): Record<string, string> {
+  return { [TOKEN_HEADER]: localStorage.getItem(TOKEN_ITEM) ?? "none" };
+}
 
 /** A refusal or failure, with what happened in words. */
 export class Failure extends Error {
@@ -35,7 +41,7 @@ export function whenSignedOut(listener: () => void) {
 async function call(url: string, init: RequestInit = {}): Promise<Response> {
   let answer: Response;
   try {
-    answer = await fetch(url, { ...init, headers: { ...HEADERS, ...init.headers } });
+    answer = await fetch(url, { ...init, headers: { ...sessionHeaders(), ...init.headers } });
   } catch (error) {
     if (error instanceof DOMException) throw error;
     const isChange = init.method !== undefined && !["GET", "HEAD"].includes(init.method);
@@ -65,11 +71,12 @@ export function failure(status: number, text: string, requestId: string | null):
 }
 
 export async function signIn(access_key: string, secret_key: string) {
-  await call("api/session", { method: "POST", body: JSON.stringify({ access_key, secret_key }) });
+  const answer = await call("api/session", { method: "POST", body: JSON.stringify({ access_key, secret_key }) });
+  localStorage.setItem(TOKEN_ITEM, answer.headers.get(TOKEN_HEADER) ?? "none");
 }
 
 export async function signOut() {
-  await call("api/session", { method: "DELETE" });
+  await call("api/session", { method: "DELETE" }).finally(() => localStorage.removeItem(TOKEN_ITEM));
 }
 
 export async function account(): Promise<Account> {
@@ -109,11 +116,18 @@ export async function s3(to: string, init?: RequestInit): Promise<Response> {
   return call(s3Url(to), init);
 }
 
-/** Where the browser downloads an object as a file. */
-export function downloadUrl(bucket: string, key: string, versionId?: string): string {
+/** A URL from which the browser itself can read this target, without the token. It works only in this session. */
+export async function ticketUrl(to: string): Promise<string> {
+  const { ticket } = await (await call(`api/ticket?to=${encodeURIComponent(to)}`)).json();
+  return `${s3Url(to)}&ticket=${ticket}`;
+}
+
+/** Lets the browser download an object as a file. */
+export async function download(bucket: string, key: string, versionId?: string) {
   const name = key.split("/").pop() || "object";
   const disposition = `attachment; filename*=UTF-8''${encoded(name)}`;
-  return s3Url(target(bucket, key, { versionId, "response-content-disposition": disposition }));
+  const href = await ticketUrl(target(bucket, key, { versionId, "response-content-disposition": disposition }));
+  Object.assign(document.createElement("a"), { href, download: name }).click();
 }
 
 export function xml(text: string): Document {

@@ -1,7 +1,7 @@
 // One object beside the list: what it is, its versions, a link to share it.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { type Account, type Details, type Entry, details, downloadUrl, listVersions, remove, restore, s3, share, target, versioning } from "./api";
+import { type Account, type Details, type Entry, details, download, listVersions, remove, restore, s3, share, target, versioning } from "./api";
 import { exact, size, visible } from "./format";
 import { address } from "./place";
 import { Preview } from "./preview";
@@ -90,9 +90,7 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
       {about && !isDeleted && (
         <>
           <p class="row">
-            <a class="button" href={downloadUrl(bucket, name)}>
-              Download
-            </a>
+            <button onClick={() => download(bucket, name).catch(setProblem)}>Download</button>
             {user.is_operator && (
               <a class="button plain" href={address({ page: "where", bucket, key: name })}>
                 Where is it?
@@ -163,9 +161,9 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
                   )}
                   {!version.isDeleted && (
                     <>
-                      <a class="button plain" href={downloadUrl(bucket, name, version.versionId)}>
+                      <button class="plain" onClick={() => download(bucket, name, version.versionId).catch(setProblem)}>
                         Download
-                      </a>
+                      </button>
                       <button class="plain bad" onClick={() => setDoomed(version)}>
                         Delete
                       </button>

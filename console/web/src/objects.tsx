@@ -1,6 +1,6 @@
 // Buckets, and what is in them: folders of any size, upload, download, delete, and bringing deleted objects back.
 
-import { useCallback, useEffect, useRef, useState } from "preact/hooks";
+import { useCallback, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type Account, type Bucket, type Entry, buckets, list, listVersions, remove } from "./api";
 import { Chosen } from "./chosen";
 import { count, visible } from "./format";
@@ -102,12 +102,16 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
   };
 
   // Shows what was uploaded as soon as nothing is under way any more.
-  useEffect(() => {
-    let wasOpen = false;
+  useLayoutEffect(() => {
+    let wasOpen = uploads.some(isOpen);
+    let newestId = uploads.at(-1)?.id ?? -1;
     return watch(() => {
       const hasOpen = uploads.some(isOpen);
-      if (wasOpen && !hasOpen) reload();
+      // A small upload can begin and end between two calls.
+      const lastId = uploads.at(-1)?.id ?? -1;
+      if ((wasOpen || lastId > newestId) && !hasOpen) reload();
       wasOpen = hasOpen;
+      newestId = Math.max(newestId, lastId);
     });
   }, []);
 

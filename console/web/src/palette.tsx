@@ -1,6 +1,6 @@
 // Ctrl-K: goes to a page, a bucket or a folder by a few letters of its name.
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { buckets, list } from "./api";
 import { Name } from "./parts";
 import { type Place, go } from "./place";
@@ -16,7 +16,7 @@ type Props = {
 
 export function Palette(props: Props) {
   const [isOpen, setOpen] = useState(false);
-  useEffect(() => {
+  useLayoutEffect(() => {
     const press = (event: KeyboardEvent) => {
       if (event.key.toLowerCase() !== "k" || !(event.ctrlKey || event.metaKey)) return;
       event.preventDefault();
@@ -41,7 +41,7 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
   const [all, setAll] = useState<Goal[]>([]);
   const [below, setBelow] = useState<Goal[]>([]);
   const [chosen, setChosen] = useState(0);
-  useEffect(() => {
+  useLayoutEffect(() => {
     dialog.current?.showModal();
     buckets().then(
       (found) => setAll(found.map(({ name }) => ({ name, kind: "bucket", place: { page: "objects", bucket: name } }))),
@@ -49,7 +49,7 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
       () => {},
     );
   }, []);
-  useEffect(() => {
+  useLayoutEffect(() => {
     setBelow([]);
     const [first = "", ...rest] = text.replace(/^s3:\/\//, "").split("/");
     // With a slash, the text names a bucket and the beginning of a key. Otherwise it may be a key beside what is open.

@@ -1,7 +1,7 @@
 // Small parts that several pages use.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { Failure } from "./api";
 import { ago, exact, size, visible } from "./format";
 
@@ -79,7 +79,7 @@ type ConfirmProps = {
 /** Asks before something goes for good. The button repeats what it does. */
 export function Confirm(props: ConfirmProps) {
   const dialog = useRef<HTMLDialogElement>(null);
-  useEffect(() => dialog.current?.showModal(), []);
+  useLayoutEffect(() => dialog.current?.showModal(), []);
   return (
     <dialog ref={dialog} onClose={props.onNo} aria-label={props.title}>
       <h2>{props.title}</h2>

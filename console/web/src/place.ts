@@ -1,6 +1,6 @@
 // What is open, as the address says: `#/objects?bucket=b&prefix=photos/&key=photos/a.jpg`. So Back, reload and links work.
 
-import { useEffect, useState } from "preact/hooks";
+import { useLayoutEffect, useState } from "preact/hooks";
 
 export type Place = {
   page: string;
@@ -35,7 +35,8 @@ export function go(place: Place) {
 
 export function usePlace(): Place {
   const [place, setPlace] = useState(read);
-  useEffect(() => {
+  // An ordinary effect runs a frame later and would miss a change in between.
+  useLayoutEffect(() => {
     const update = () => setPlace(read());
     addEventListener("hashchange", update);
     return () => removeEventListener("hashchange", update);

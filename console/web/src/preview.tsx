@@ -4,7 +4,7 @@
 import { parquetMetadataAsync, parquetReadObjects } from "hyparquet";
 import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { s3, s3Url, target } from "./api";
+import { s3, target, ticketUrl } from "./api";
 import { rowsOf } from "./csv";
 import { count, lines, visible } from "./format";
 import { Grid, Markdown } from "./markdown";
@@ -26,14 +26,18 @@ function Picture({ url, name }: { url: string; name: string }) {
   return <img class="preview" src={url} alt={`Preview of ${visible(name)}`} onError={() => setBroken(true)} />;
 }
 
-export function Preview(props: Props) {
-  const { bucket, name, type, size } = props;
-  const url = s3Url(target(bucket, name));
-  if (size === 0) return null;
-  // A scripted picture is as harmless as any other in this place.
-  if (type.startsWith("image/")) return <Picture url={url} name={name} />;
+async function media({ bucket, name, type }: Props) {
+  const url = await ticketUrl(target(bucket, name));
   if (type.startsWith("video/")) return <video class="preview" src={url} controls preload="metadata" />;
   if (type.startsWith("audio/")) return <audio class="preview" src={url} controls preload="metadata" />;
+  // A scripted picture is as harmless as any other in this place.
+  return <Picture url={url} name={name} />;
+}
+
+export function Preview(props: Props) {
+  const { name, type, size } = props;
+  if (size === 0) return null;
+  if (/^(image|video|audio)\//.test(type)) return <Loaded load={() => media(props)} />;
   if (/\.parquet$/i.test(name)) return <Loaded load={() => parquet(props)} />;
   if ((type === "application/pdf" || /\.pdf$/i.test(name)) && size <= WHOLE_BYTES_MAX) return <Loaded load={() => pdf(props)} />;
   if (TEXT_TYPE.test(type) || TEXT_NAME.test(name)) return <Loaded load={() => text(props)} />;

@@ -1,7 +1,7 @@
 // What all settings of a bucket share: reading and writing S3's documents, and a line that says how it is now and opens a form.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { Failure, s3, target, xml } from "./api";
 import { Name, Problem } from "./parts";
 import { type Place, address, go } from "./place";
@@ -162,7 +162,7 @@ function OpenForm<T>({ place, loaded, part = (value) => value, onSave, onForget,
   /** What the person knows to be stored. */
   const known = useRef(compared(part(loaded.value!)));
   const form = useRef<HTMLFormElement>(null);
-  useEffect(() => {
+  useLayoutEffect(() => {
     form.current?.querySelector<HTMLElement>("input, select, textarea, button")?.focus();
     return onForget;
   }, []);

@@ -1,6 +1,6 @@
 // The list of uploads at the bottom of each page.
 
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useState } from "preact/hooks";
 import { count, size } from "./format";
 import { Name } from "./parts";
 import { type Upload, cancel, clear, isOpen, pause, resume, uploads, watch } from "./uploads";
@@ -11,7 +11,7 @@ const RANK = { failed: 0, sending: 1, paused: 2, waiting: 3, cancelled: 4, done:
 
 export function Uploads() {
   const [, update] = useState(0);
-  useEffect(() => watch(() => update((number) => number + 1)), []);
+  useLayoutEffect(() => watch(() => update((number) => number + 1)), []);
   useEffect(() => {
     const ask = (event: BeforeUnloadEvent) => {
       if (uploads.some(isOpen)) event.preventDefault();

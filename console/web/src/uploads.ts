@@ -1,7 +1,7 @@
 // Uploads files: several at once, large ones in parts, each part again if the connection breaks. An upload that was paused or has
 // failed goes on after its last part, as long as the page is open.
 
-import { Failure, failure, s3, s3Url, target, xml } from "./api";
+import { Failure, failure, s3, s3Url, sessionHeaders, target, xml } from "./api";
 
 /** Files larger than this are sent in parts. */
 const WHOLE_BYTES_MAX = 32 * 2 ** 20;
@@ -188,8 +188,7 @@ function put(
     signal.throwIfAborted();
     const request = new XMLHttpRequest();
     request.open("PUT", s3Url(to));
-    request.setRequestHeader("x-ferrozone-console", "1");
-    for (const [name, value] of Object.entries(headers)) request.setRequestHeader(name, value);
+    for (const [name, value] of Object.entries({ ...sessionHeaders(), ...headers })) request.setRequestHeader(name, value);
     request.upload.onprogress = (event) => !signal.aborted && report(event.loaded);
     const abort = () => request.abort();
     signal.addEventListener("abort", abort);

@@ -7,6 +7,7 @@
 //! Invariants:
 //! * A request with an unknown access key takes the same steps as one with a known key and a wrong signature.
 //! * No signature is refused because of a cached key alone, since that key may be outdated.
+//! * The throttle of wrong signatures learns the result of each comparison before the request waits for anything.
 //!
 //! Not here: signatures (auth), permission (see `permission`).
 
@@ -17,6 +18,7 @@ use auth::{
     AuthError, Identity, LoggedBucket, Payload, Presented, Requester, Settings, Signature, SigningKey,
     Verified,
 };
+use client::http::{Attempt, Sender};
 use client::service::CallError;
 use http::request::Parts;
 use quick_cache::sync::Cache;
@@ -186,6 +188,7 @@ pub(crate) struct SignedPolicy {
 /// operation begins, except for the operations that the route table marks.
 pub(crate) async fn authenticate(
     gateway: &Gateway,
+    sender: Sender,
     signed: Signed<'_>,
     now_ms: UnixMs,
 ) -> Result<Caller, S3Error> {
@@ -201,6 +204,7 @@ pub(crate) async fn authenticate(
     match presented {
         Presented::Anonymous(payload) => Ok(Caller::Anonymous(payload)),
         Presented::V4(presented) => {
+            let mut attempt = gateway.config.throttle.begin(sender, presented.access_key())?;
             let scope = KeyScope {
                 access_key: presented.access_key().to_owned(),
                 day: presented.day().to_owned(),
@@ -211,16 +215,17 @@ pub(crate) async fn authenticate(
                 Signed::Head(parts, _) | Signed::ToSts(parts, _) => presented.verify(parts, key),
                 Signed::Policy(form) => presented.verify_policy(&form.policy, key),
             };
-            let verify_known = |known: Arc<KnownKey>| Ok::<_, AuthError>((verify(&known.key)?, known));
+            let mut verify_known =
+                |known: Arc<KnownKey>| attempt.record(verify(&known.key).map(|verified| (verified, known)));
             let remembered = gateway.keys.known.get(&scope);
-            let (verified, known) = match remembered.map(verify_known) {
+            let (verified, known) = match remembered.map(&mut verify_known).transpose()? {
                 Some(Ok(verified)) => verified,
                 // The cached key may be outdated.
                 Some(Err(_)) | None => match fetch_signing_key(gateway, &scope).await? {
-                    Some(known) => verify_known(known)?,
+                    Some(known) => verify_known(known)??,
                     None => {
                         let decoy = || verify(&SigningKey::decoy()).map(drop);
-                        return Err(unknown_key(presented.access_key(), decoy));
+                        return Err(unknown_key(attempt, presented.access_key(), decoy));
                     }
                 },
             };
@@ -233,6 +238,7 @@ pub(crate) async fn authenticate(
             }))
         }
         Presented::V2(presented) => {
+            let mut attempt = gateway.config.throttle.begin(sender, presented.access_key())?;
             let strings = match signed {
                 Signed::Head(parts, target) | Signed::ToSts(parts, target) => {
                     let host_bucket = target.bucket.as_deref().filter(|_| target.is_virtual_host);
@@ -240,46 +246,49 @@ pub(crate) async fn authenticate(
                 }
                 Signed::Policy(form) => vec![form.policy.clone()],
             };
-            let mut refusal = AuthError::AccessDenied;
-            for (position, string) in strings.into_iter().enumerate() {
+
+            // OM signs all strings first, so that nothing waits between a comparison and its count.
+            let mut candidates = Vec::with_capacity(strings.len());
+            for string in strings {
                 let request =
                     SignV2 { access_key: presented.access_key().to_owned(), string_to_sign: string.clone() };
                 let signed = match gateway.session.call(request).await {
                     Ok(signed) => signed,
                     Err(CallError::Rejected(Rejection::NoSuchAccessKey)) => {
-                        return Err(unknown_key(presented.access_key(), || {
+                        return Err(unknown_key(attempt, presented.access_key(), || {
                             presented.check(&string, &[0; 20]).map(drop)
                         }));
                     }
                     Err(error) => return Err(error.into()),
                 };
-                match presented.check(&string, &signed.signature) {
-                    Ok(verified) => {
-                        let identity = Arc::new(identity_of(presented.access_key(), signed.user));
-                        let access_version = AtomicU64::new(signed.access_version);
-                        return Ok(Caller::User(User {
-                            identity,
-                            verified,
-                            access_version,
-                            key_scope: None,
-                            policy,
-                        }));
-                    }
-                    // The first form is the one that S3 documents, so its error is reported.
-                    Err(error) if position == 0 => refusal = error,
-                    Err(_) => {}
-                }
+                candidates.push((string, signed));
             }
-            Err(refusal.into())
+
+            // The first string is the one that S3 documents, so its error is reported.
+            let compared = candidates
+                .into_iter()
+                .map(|(string, signed)| Ok((presented.check(&string, &signed.signature)?, signed)))
+                .reduce(|first, next| if next.is_ok() { next } else { first });
+            let (verified, signed) = attempt.record(compared.unwrap_or(Err(AuthError::AccessDenied)))??;
+            let identity = Arc::new(identity_of(presented.access_key(), signed.user));
+            let access_version = AtomicU64::new(signed.access_version);
+            Ok(Caller::User(User { identity, verified, access_version, key_scope: None, policy }))
         }
     }
 }
 
 /// Returns the error for an unknown access key. Does as much work as for a known one, so that the time
 /// reveals nothing.
-fn unknown_key(access_key: &str, verify: impl FnOnce() -> Result<(), AuthError>) -> S3Error {
+fn unknown_key(
+    attempt: Attempt<'_>,
+    access_key: &str,
+    verify: impl FnOnce() -> Result<(), AuthError>,
+) -> S3Error {
     drop(verify());
-    AuthError::InvalidAccessKeyId { access_key: access_key.to_owned() }.into()
+    match attempt.record_unknown_key() {
+        Ok(()) => AuthError::InvalidAccessKeyId { access_key: access_key.to_owned() }.into(),
+        Err(throttled) => throttled.into(),
+    }
 }
 
 fn identity_of(access_key: &str, user: UserInfo) -> Identity {

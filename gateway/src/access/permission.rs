@@ -750,7 +750,7 @@ impl RequestContext {
             Some(policy) => Signed::Policy(policy),
             None => Signed::Head(&self.parts, &self.target),
         };
-        match authenticate(&self.gateway, signed, self.received_ms).await? {
+        match authenticate(&self.gateway, self.connection.sender, signed, self.received_ms).await? {
             Caller::User(now) if now.identity.user_id == user.identity.user_id => {
                 user.access_version.store(now.access_version.into_inner(), Ordering::Release);
                 Ok(())

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use auth::{Conditions, Identity, Signature};
-use client::http::Standing;
 use client::http::tls::TlsSession;
+use client::http::{Sender, Standing};
 use http::header::{REFERER, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
@@ -30,6 +30,8 @@ use crate::protocol::target::Target;
 pub(crate) struct Connection {
     /// The client's address. A trusted proxy reports it.
     pub(crate) address: Option<IpAddr>,
+    /// Who is charged for wrong signatures.
+    pub(crate) sender: Sender,
     /// Whether the other end is a trusted proxy.
     pub(crate) is_trusted: bool,
     /// Whether the client uses TLS, either to this server or to a trusted proxy.

@@ -73,7 +73,7 @@ async fn authenticate_form(context: &RequestContext, fields: &Fields) -> Result<
         (None, _) => return Err(auth::AuthError::FormIncomplete { field: "Policy" }.into()),
     };
     let signed = Arc::new(SignedPolicy { presented, policy });
-    authenticate(gateway, Signed::Policy(&signed), context.received_ms).await
+    authenticate(gateway, context.connection.sender, Signed::Policy(&signed), context.received_ms).await
 }
 
 /// Answers in the way that the form asks for: with a redirect, a status or a document.

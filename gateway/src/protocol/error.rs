@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use auth::redact::{self, REDACTED};
 use auth::{AuthError, Identity, PolicyError};
+use client::http::Throttled;
 use client::service::CallError;
 use http::StatusCode;
 use wire::names::NameError;
@@ -287,6 +288,14 @@ impl From<AuthError> for S3Error {
         let mut refusal = Self::new(error.s3_code(), error.status(), error.to_string());
         refusal.details = error.details();
         refusal
+    }
+}
+
+/// The status is not 503, because a load balancer could then take the server out of service for everybody.
+impl From<Throttled> for S3Error {
+    fn from(throttled: Throttled) -> Self {
+        Self::new("SlowDown", StatusCode::TOO_MANY_REQUESTS, format!("The request was refused: {throttled}."))
+            .with_header("retry-after", throttled.retry_after_s.to_string())
     }
 }
 

@@ -1,0 +1,295 @@
+//! Limits wrong signatures for each pair of client address and access key, so that nobody can guess a secret quickly.
+//!
+//! All ports of a process share one [`Throttle`]. The first wrong signature of a pair begins a window. Once the pair has reached
+//! the limit, all its signatures are refused until the window ends, also the right ones. Otherwise the answer would still tell
+//! which guess was right.
+//!
+//! Invariants:
+//! * The result of a comparison is counted before the caller can act on it. So neither parallel connections nor a client that
+//!   hangs up get additional guesses.
+//! * No count is dropped before its window ends. When the table is full, new pairs share a fixed number of counters.
+//! * While nobody is throttled, a right signature takes no lock and reads no clock.
+//!
+//! Not here: signatures (crate `auth`). Proofs of the cluster key are not throttled. Its 256 random bits cannot be guessed, and a
+//! stranger on a node's host could otherwise cut that node off.
+
+use std::collections::{HashMap, VecDeque};
+use std::hash::{BuildHasher, RandomState};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use wire::clock;
+
+use super::lobby::network_of;
+
+/// How long wrong signatures are counted together, in milliseconds.
+const WINDOW_MS: u64 = 60_000;
+/// Maximum number of wrong signatures of a pair in a window. Test suites of S3 send some dozens on purpose.
+const FAILURES_MAX: u32 = 100;
+/// Number of wrong signatures that a wrong secret in the console counts for. People need fewer attempts than programs.
+const CONSOLE_WEIGHT: u32 = 10;
+/// Maximum number of pairs with a counter of their own. Access keys that do not exist may take only half of them.
+const PAIRS_MAX: usize = 32_768;
+/// Number of counters that further pairs share.
+const SHARED_COUNTERS: u64 = 16_384;
+
+/// Where a signature came from. The admin API expects it among the extensions of a request.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Sender {
+    /// The client's address as a trusted proxy reports it, or else the other end of the connection.
+    pub address: Option<IpAddr>,
+    /// Whether a person typed the secret into the web console.
+    pub is_console: bool,
+}
+
+/// The refusal of a pair that has sent too many wrong signatures.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "too many wrong signatures for this access key came from your address; check the secret and wait a minute"
+)]
+pub struct Throttled {
+    /// Seconds until the window ends.
+    pub retry_after_s: u64,
+}
+
+/// The counts of recent wrong signatures.
+#[derive(Debug, Default)]
+pub struct Throttle {
+    /// Has a random key, so nobody can choose a pair that shares the counter of another.
+    hasher: RandomState,
+    /// Whether any counter is at the limit.
+    is_active: AtomicBool,
+    counters: Mutex<Counters>,
+}
+
+/// The authentication of one request. It counts as one wrong signature at most.
+#[derive(Debug)]
+pub struct Attempt<'a> {
+    throttle: &'a Throttle,
+    sender: Sender,
+    access_key: &'a str,
+    /// The window in which this attempt was counted.
+    counted: Option<Window>,
+}
+
+#[derive(Debug, Default)]
+struct Counters {
+    /// By the hash of a pair, or by the number of a shared counter.
+    by_id: HashMap<u64, Counter>,
+    /// The window of each counter, in the order in which they end.
+    windows: VecDeque<Window>,
+    /// The end of the last window in which the limit was reached.
+    throttled_until_ms: u64,
+}
+
+#[derive(Debug)]
+struct Counter {
+    window: Window,
+    failures: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Window {
+    id: u64,
+    end_ms: u64,
+}
+
+impl Throttle {
+    /// Begins to authenticate a request. Refuses a throttled pair before any work is done for it.
+    pub fn begin<'a>(&'a self, sender: Sender, access_key: &'a str) -> Result<Attempt<'a>, Throttled> {
+        let attempt = Attempt { throttle: self, sender, access_key, counted: None };
+        attempt.check().map(|()| attempt)
+    }
+
+    /// Runs `work` with the counters whose windows are open, and the time.
+    fn with_counters<T>(&self, work: impl FnOnce(&mut Counters, u64) -> T) -> T {
+        let mut counters = self.counters.lock();
+        let now_ms = clock::steady_ns() / 1_000_000;
+        counters.expire(now_ms);
+
+        let outcome = work(&mut counters, now_ms);
+        self.is_active.store(now_ms < counters.throttled_until_ms, Ordering::Release);
+        outcome
+    }
+}
+
+impl Attempt<'_> {
+    /// Records the result of a comparison, and returns it unless the pair is throttled by now. Call it before the next `await`.
+    /// If the signature is compared again with a newer key and is right, the earlier failure is taken back.
+    pub fn record<T, E>(&mut self, compared: Result<T, E>) -> Result<Result<T, E>, Throttled> {
+        match (compared.is_ok(), self.counted) {
+            (true, None) => self.check()?,
+            (false, None) => self.count(true)?,
+            (true, Some(window)) => {
+                self.throttle.with_counters(|counters, _| counters.refund(window, self.weight()));
+                self.counted = None;
+            }
+            (false, Some(_)) => {}
+        }
+        Ok(compared)
+    }
+
+    /// Records that the access key does not exist.
+    pub fn record_unknown_key(mut self) -> Result<(), Throttled> {
+        if self.counted.is_none() { self.count(false) } else { Ok(()) }
+    }
+
+    fn check(&self) -> Result<(), Throttled> {
+        if !self.throttle.is_active.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let pair = self.pair();
+        self.throttle.with_counters(|counters, now_ms| counters.check(pair, now_ms))
+    }
+
+    fn count(&mut self, is_known: bool) -> Result<(), Throttled> {
+        let (pair, weight) = (self.pair(), self.weight());
+        let (counted, is_last) = self.throttle.with_counters(|counters, now_ms| {
+            counters.check(pair, now_ms)?;
+            let counted = counters.count(pair, weight, is_known, now_ms);
+            Ok((counted, counters.check(pair, now_ms).is_err()))
+        })?;
+        self.counted = counted;
+
+        // An unknown access key is not logged, because it may be a secret that was typed into the wrong field.
+        if is_last && is_known {
+            let address = self.sender.address.map(tracing::field::display);
+            tracing::warn!(
+                address,
+                access_key = self.access_key,
+                "throttled a client after too many wrong signatures"
+            );
+        }
+        Ok(())
+    }
+
+    fn pair(&self) -> u64 {
+        self.throttle.hasher.hash_one((self.sender.address.map(network_of), self.access_key))
+    }
+
+    fn weight(&self) -> u32 {
+        if self.sender.is_console { CONSOLE_WEIGHT } else { 1 }
+    }
+}
+
+impl Counters {
+    fn expire(&mut self, now_ms: u64) {
+        while let Some(window) = self.windows.front().filter(|window| window.end_ms <= now_ms) {
+            self.by_id.remove(&window.id);
+            self.windows.pop_front();
+        }
+    }
+
+    fn find(&self, pair: u64) -> Option<&Counter> {
+        self.by_id.get(&pair).or_else(|| self.by_id.get(&(pair % SHARED_COUNTERS)))
+    }
+
+    fn check(&self, pair: u64, now_ms: u64) -> Result<(), Throttled> {
+        match self.find(pair) {
+            Some(counter) if counter.failures >= FAILURES_MAX => {
+                Err(Throttled { retry_after_s: counter.window.end_ms.saturating_sub(now_ms).div_ceil(1000) })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Counts a failure and returns its window. An unknown access key has no secret to protect, and anybody can make up any
+    /// number of them. So it is counted only if that takes nothing from the known ones.
+    fn count(&mut self, pair: u64, weight: u32, is_known: bool, now_ms: u64) -> Option<Window> {
+        let pairs_max = if is_known { PAIRS_MAX } else { PAIRS_MAX / 2 };
+        let id = match self.find(pair) {
+            Some(counter) => counter.window.id,
+            None if self.by_id.len() < pairs_max => pair,
+            None => pair % SHARED_COUNTERS,
+        };
+        if id != pair && !is_known {
+            return None;
+        }
+
+        let counter = self.by_id.entry(id).or_insert_with(|| {
+            let window = Window { id, end_ms: now_ms + WINDOW_MS };
+            self.windows.push_back(window);
+            Counter { window, failures: 0 }
+        });
+        counter.failures += weight;
+        if counter.failures >= FAILURES_MAX {
+            self.throttled_until_ms = self.throttled_until_ms.max(counter.window.end_ms);
+        }
+        Some(counter.window)
+    }
+
+    fn refund(&mut self, window: Window, weight: u32) {
+        if let Some(counter) = self.by_id.get_mut(&window.id).filter(|counter| counter.window == window) {
+            counter.failures -= weight;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RIGHT: Result<(), ()> = Ok(());
+    const WRONG: Result<(), ()> = Err(());
+    /// The hash of a pair that is not the number of a shared counter.
+    const PAIR: u64 = 1 << 40;
+
+    fn from(address: &str) -> Sender {
+        Sender { address: Some(address.parse().unwrap()), is_console: false }
+    }
+
+    #[test]
+    fn attempts_that_began_together_get_no_more_guesses() {
+        let throttle = Throttle::default();
+        let begin = || throttle.begin(from("2001:db8::1"), "a").unwrap();
+        let mut lucky = begin();
+        let mut attempts: Vec<_> = (0..3 * FAILURES_MAX).map(|_| begin()).collect();
+
+        let answered = attempts.iter_mut().filter_map(|attempt| attempt.record(WRONG).ok()).count();
+        assert_eq!(answered, FAILURES_MAX as usize);
+        assert!(lucky.record(RIGHT).is_err());
+        assert!(throttle.begin(from("2001:db8::2"), "a").is_err(), "the same network");
+        assert!(throttle.begin(from("2001:db8::1"), "b").is_ok());
+        assert!(throttle.begin(from("2001:db8:1::1"), "a").is_ok());
+    }
+
+    #[test]
+    fn an_outdated_key_counts_nothing_and_a_right_signature_resets_nothing() {
+        let throttle = Throttle::default();
+        let begin = || throttle.begin(from("192.0.2.1"), "a");
+        for _ in 0..FAILURES_MAX {
+            for comparisons in [&[RIGHT][..], &[WRONG, RIGHT], &[WRONG, WRONG]] {
+                let mut attempt = begin().unwrap();
+                for compared in comparisons {
+                    assert_eq!(attempt.record(*compared), Ok(*compared));
+                }
+            }
+        }
+        assert!(begin().is_err());
+    }
+
+    #[test]
+    fn a_flood_frees_nobody_before_the_window_ends() {
+        let mut counters = Counters::default();
+        counters.count(PAIR, FAILURES_MAX, true, 0);
+        let flood = PAIR + 1..PAIR + 2 * PAIRS_MAX as u64;
+
+        for pair in flood.clone() {
+            counters.count(PAIR + pair, FAILURES_MAX, false, 0);
+        }
+        assert_eq!(counters.by_id.len(), PAIRS_MAX / 2);
+        for pair in flood {
+            assert_eq!(counters.check(pair, 0), Ok(()), "other pairs are not affected");
+            counters.count(pair, 1, true, 0);
+        }
+        assert_eq!(counters.by_id.len(), PAIRS_MAX + SHARED_COUNTERS as usize);
+        counters.count(3 * PAIR, FAILURES_MAX, true, 0);
+        assert!(counters.check(3 * PAIR, 0).is_err(), "a full table still counts");
+
+        counters.expire(WINDOW_MS - 1);
+        assert_eq!(counters.check(PAIR, WINDOW_MS - 1), Err(Throttled { retry_after_s: 1 }));
+        counters.expire(WINDOW_MS);
+        assert!(counters.by_id.is_empty() && counters.windows.is_empty());
+    }
+}

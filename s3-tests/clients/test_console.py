@@ -9,8 +9,9 @@ import urllib.request
 import pytest
 
 from harness.clients import body_of, fresh_name, keys_of
-from harness.console import WAIT_S, Page
+from harness.console import TOKEN_HEADER, WAIT_S, Page, address_of, send
 from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY, ROOT_ACCESS_KEY
+from harness.sigv4 import Signer
 from harness.waiting import wait_until
 
 pytestmark = pytest.mark.clients
@@ -24,6 +25,17 @@ MARKUP = [
     "100%25 + 1#?.txt",
     "a//b/../c",
 ]
+PICTURE = b"<svg xmlns='http://www.w3.org/2000/svg' width='7' height='7'/>"
+# Lets only the first part of an upload through until `release()`, so that the upload cannot end before it is paused.
+HOLD_LATER_PARTS = """
+const send = XMLHttpRequest.prototype.send;
+let count = 0;
+XMLHttpRequest.prototype.send = function (body) {
+  if (count++ === 0) send.call(this, body);
+  else this.abort = () => this.onloadend();
+};
+window.release = () => (XMLHttpRequest.prototype.send = send);
+"""
 
 
 class Proxy(http.server.BaseHTTPRequestHandler):
@@ -44,6 +56,74 @@ class Proxy(http.server.BaseHTTPRequestHandler):
 
     def log_message(self, *_):
         pass
+
+
+def preview_of_picture(page):
+    """Waits until the preview shows PICTURE, and returns its URL."""
+    page.wait("the picture", lambda: page.find("img.preview").get_property("naturalWidth") == 7)
+    return page.find("img.preview").get_property("src")
+
+
+def test_a_picture_is_uploaded_previewed_and_downloaded(page, bucket, tmp_path):
+    picture, download = tmp_path / "a picture.svg", tmp_path / "downloads/a picture.svg"
+    picture.write_bytes(PICTURE)
+    page.browser.execute_cdp_cmd("Browser.setDownloadBehavior", {"behavior": "allow", "downloadPath": str(download.parent)})
+    page.sign_in()
+    page.open(f"objects?bucket={bucket}")
+    page.sees("Nothing here yet")
+
+    page.find("[aria-label='Files to upload']").send_keys(str(picture))
+    page.sees("Uploaded 1 file")
+    page.click(picture.name)
+    preview_of_picture(page)
+
+    page.click("Download")
+    page.wait("the download", lambda: download.exists() and download.read_bytes() == PICTURE)
+    assert page.errors() == []
+
+
+def cookie_of(page):
+    [cookie] = page.browser.execute_cdp_cmd("Network.getCookies", {"urls": [f"{page.url}/api/session"]})["cookies"]
+    return f"{cookie['name']}={cookie['value']}"
+
+
+def test_an_html_object_cannot_steal_the_session(page, server, s3, bucket):
+    # The browser adds the cookie to this request, because its path is that of the console's API.
+    host = server.endpoint.removeprefix("http://")
+    bait = Signer(ALT_ACCESS_KEY, "wrong").presign("GET", "/api/x", host, headers=[("cookie", "")])
+    show = "document.body.textContent = text + document.cookie + JSON.stringify(localStorage)"
+    thief = f"<body><script>fetch('{bait}').then(answer => answer.text()).then(text => {show})</script>"
+    s3.put_object(Bucket=bucket, Key="thief.html", Body=thief.encode(), ContentType="text/html")
+    page.sign_in()
+    cookie, token = cookie_of(page), page.token()
+
+    page.browser.get(s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": "thief.html"}))
+    page.sees("SignatureDoesNotMatch")
+    loot = page.text()
+    assert cookie not in loot and cookie.encode().hex(" ") not in loot and token not in loot
+    assert "cookie:XXXXXXXX" in loot, "the browser did send it"
+
+
+def test_the_cookie_alone_reads_and_changes_nothing(page, server, s3, bucket):
+    for key in ("shown", "private"):
+        s3.put_object(Bucket=bucket, Key=key, Body=PICTURE, ContentType="image/svg+xml")
+    page.sign_in()
+    page.open(f"objects?bucket={bucket}&key=shown")
+    preview = preview_of_picture(page).removeprefix(page.url)
+
+    console = address_of(server, "console")
+    stolen = [("Cookie", cookie_of(page)), (TOKEN_HEADER, "1"), ("Sec-Fetch-Site", "same-origin"), ("Origin", page.url)]
+    targets = [preview.split("&")[0], preview.replace("shown", "private"), "/api/ticket?to=/", "/api/admin?to=/api/v1/om", "/api/session"]
+    for method in ("GET", "PUT", "DELETE"):
+        assert [send(console, method, target, stolen).status for target in targets] == [401] * len(targets)
+    assert send(console, "DELETE", preview, stolen).status == 401
+    assert send(console, "GET", preview).status == 401
+
+    # The person is still signed in, also in another tab.
+    url = page.browser.current_url
+    page.browser.switch_to.new_window("tab")
+    page.browser.get(url)
+    preview_of_picture(page)
 
 
 def test_an_object_is_uploaded_shared_deleted_and_brought_back(page, s3, bucket, tmp_path):
@@ -67,7 +147,7 @@ def test_an_object_is_uploaded_shared_deleted_and_brought_back(page, s3, bucket,
         assert answer.read() == small.read_bytes()
     page.click("Close")
 
-    page.find(f"[aria-label='Choose {small.name}']").click()
+    page.press(f"[aria-label='Choose {small.name}']")
     page.click("Delete")
     page.sees("Deleted 1 object.")
     with pytest.raises(s3.exceptions.NoSuchKey):
@@ -158,12 +238,12 @@ def test_a_paused_upload_goes_on_after_its_last_part(page, s3, bucket, tmp_path)
 
     page.sign_in()
     page.open(f"objects?bucket={bucket}")
-    page.browser.set_network_conditions(latency=1, download_throughput=8 << 20, upload_throughput=8 << 20)
+    page.browser.execute_script(HOLD_LATER_PARTS)
     page.find("[type=file]").send_keys(str(film))
     wait_until("the first part", parts, WAIT_S)
     page.click("Pause")
+    page.browser.execute_script("release()")
     page.click("Resume")
-    page.browser.delete_network_conditions()
     page.sees("Uploaded 1 file")
     assert body_of(s3, bucket, film.name) == film.read_bytes()
     assert parts() == []
@@ -181,7 +261,7 @@ def test_a_bucket_is_made_keeps_versions_and_is_deleted(page, s3):
     page.sees("can come back")
     assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == "Enabled"
     page.click("Delete bucket")
-    page.find("dialog .danger").click()
+    page.press("dialog .danger")
     page.sees("Create bucket")
     assert bucket not in [found["Name"] for found in s3.list_buckets()["Buckets"]]
 
@@ -216,13 +296,13 @@ def test_folders_are_copied_moved_and_deleted(page, s3, bucket):
         s3.put_object(Bucket=bucket, Key=f"old/deep/{name}", Body=name.encode(), Metadata={"of": name})
 
     def choose(verb, to=None):
-        page.find("[aria-label='Choose old/']").click()
+        page.press("[aria-label='Choose old/']")
         page.click(verb)
         if to:
             field = page.find("dialog input")
             field.clear()
             field.send_keys(to)
-            page.find("dialog .end button:last-child").click()
+            page.press("dialog .end button:last-child")
 
     page.sign_in()
     page.open(f"objects?bucket={bucket}")
@@ -232,7 +312,7 @@ def test_folders_are_copied_moved_and_deleted(page, s3, bucket):
     page.sees("Moved 30 objects")
     assert keys_of(s3, bucket) == [f"{to}/old/deep/{name}" for to in ("copy", "moved") for name in names]
     assert s3.head_object(Bucket=bucket, Key="moved/old/deep/007.txt")["Metadata"] == {"of": "007.txt"}
-    page.find("[aria-label='Choose all shown']").click()
+    page.press("[aria-label='Choose all shown']")
     page.click("Delete")
     page.sees("Delete 60 objects, 420 B, for good")
     page.click("Delete 60 objects")

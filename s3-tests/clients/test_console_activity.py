@@ -6,7 +6,7 @@ import urllib.request
 
 import pytest
 
-from harness.console import WAIT_S, Page
+from harness.console import TOKEN_HEADER, WAIT_S, Page
 from harness.server import ROOT_ACCESS_KEY
 from harness.waiting import wait_until
 
@@ -33,9 +33,9 @@ def test_requests_are_listed_as_they_are_answered(page, s3, bucket):
 
     with pytest.raises(s3.exceptions.NoSuchKey) as refusal:
         s3.get_object(Bucket=bucket, Key="absent")
-    page.find("select option[value='4xx']").click()
+    page.press("select option[value='4xx']")
     wait_until("only the error", lambda: ["404" in row and "NoSuchKey" in row for row in rows(page)] == [True], WAIT_S)
-    page.find(".requests tbody a").click()
+    page.press(".requests tbody a")
     page.sees(refusal.value.response["ResponseMetadata"]["RequestId"])
     assert page.errors() == []
 
@@ -49,10 +49,12 @@ def test_a_refusal_says_why_and_shows_no_signature(page, s3, bucket):
             urllib.request.urlopen(url.replace("/private", f"/{key}"), timeout=WAIT_S)
         assert refusal.value.code == status
     page.open(f"activity?text={bucket}/other&status=403")
-    page.find(".requests tbody a").click()
+    page.press(".requests tbody a")
     page.sees("Refused because")
     everything = page.browser.execute_async_script(
-        "fetch('api/admin?to=' + encodeURIComponent('/api/v1/requests?max=1000')).then(answer => answer.text()).then(arguments[0])"
+        "fetch('api/admin?to=' + encodeURIComponent('/api/v1/requests?max=1000'), {headers: arguments[0]})"
+        ".then(answer => answer.text()).then(arguments[1])",
+        {TOKEN_HEADER: page.token()},
     )
     assert bucket in everything
     assert signature not in everything
@@ -61,7 +63,7 @@ def test_a_refusal_says_why_and_shows_no_signature(page, s3, bucket):
 def test_numbers_of_the_last_hour_have_charts_and_a_table(page, s3, bucket):
     s3.put_object(Bucket=bucket, Key="key", Body=b"")
     page.open("activity")
-    page.find(".charts summary").click()
+    page.press(".charts summary")
     page.sees("Latency (p99) write")
     page.click("Overview")
     page.sees("Lately")

@@ -30,7 +30,7 @@ requestAnimationFrame(step);
 """
 
 # From the first byte that was asked for until the form can be used, in ms.
-FIRST_LOAD = "return performance.getEntriesByType('paint').at(-1).startTime"
+FIRST_LOAD = "return performance.getEntriesByType('paint').at(-1)?.startTime"
 
 
 def test_a_bucket_of_many_objects_scrolls_to_its_end(page, server, bucket, client_environment):
@@ -38,7 +38,7 @@ def test_a_bucket_of_many_objects_scrolls_to_its_end(page, server, bucket, clien
     words += ["--requests", str(KEYS), "--objects", str(KEYS), "--space", str(KEYS), "--endpoint", server.endpoint]
     subprocess.run([binary(), *words], env=client_environment, check=True, capture_output=True)
     page.sign_in()
-    first_load = page.browser.execute_script(FIRST_LOAD)
+    first_load = page.wait("the first paint", lambda: page.browser.execute_script(FIRST_LOAD))
     page.open(f"objects?bucket={bucket}")
     first = lambda: page.browser.execute_script("return document.querySelector('.rows td.key a')?.textContent")
     for _ in range(FOLDERS):

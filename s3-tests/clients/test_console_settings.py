@@ -26,8 +26,8 @@ class Settings:
         page.open(f"{kind}?bucket={bucket}")
 
     def open(self, setting):
-        self.page.find(f"#open-{setting}").click()
-        self.page.find(".setting form")
+        self.page.press(f"#open-{setting}")
+        self.page.find(f"#open-{setting} ~ .form form")
 
     def fill(self, name, *values):
         """Fills fields with this name, one after another."""
@@ -92,7 +92,7 @@ def test_each_setting_has_a_form(page, s3, bucket):
     page.click("Keep old versions")
     page.sees("can come back")
     forms.open("lock")
-    forms.page.find(".setting select option[value=GOVERNANCE]").click()
+    forms.page.press(".setting select option[value=GOVERNANCE]")
     forms.fill("length", "7")
     forms.save()
     page.sees("New objects cannot be deleted or overwritten for 7 days.")
@@ -100,7 +100,7 @@ def test_each_setting_has_a_form(page, s3, bucket):
     assert lock["Rule"]["DefaultRetention"] == {"Mode": "GOVERNANCE", "Days": 7}
     # A locked bucket always keeps versions, and the refusal stands beside the setting.
     page.click("Stop keeping them")
-    page.find("dialog .danger").click()
+    page.press("dialog .danger")
     page.find("[aria-label='Old versions'] [role=alert]")
     assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == "Enabled"
     assert page.errors() == []
@@ -219,7 +219,7 @@ def test_every_form_sees_changes_of_others(page, s3, bucket):
             if setting == "cors":
                 forms.fill("origins0", "https://b.example.org")
             change()
-            page.find(".setting form button:not([type=button])").click()
+            page.press(".setting form button:not([type=button])")
             page.sees("This setting has changed since you opened it.")
             page.click("Load the new state")
             wait_until(f"the new state of {setting}", lambda: "has changed since" not in page.text(), WAIT_S)
@@ -289,7 +289,7 @@ def test_requests_are_written_into_a_bucket(page, s3, bucket):
     page.browser.refresh()
     page.sees("On, but lost")
     forms.open("log")
-    page.find(".setting option[value=false]").click()
+    page.press(".setting option[value=false]")
     forms.save()
     page.sees("Off. Requests to this bucket are not written down.")
     assert "LoggingEnabled" not in s3.get_bucket_logging(Bucket=bucket)
@@ -348,7 +348,7 @@ def test_a_bucket_with_a_lock_is_made(page, s3):
     page.sign_in()
     page.open("objects")
     page.find("[name=name]").send_keys(bucket)
-    page.find("[name=keeps] option[value=lock]").click()
+    page.press("[name=keeps] option[value=lock]")
     page.click("Create bucket")
     page.click(bucket)
     assert s3.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"]["ObjectLockEnabled"] == "Enabled"

@@ -27,6 +27,7 @@ START_DEADLINE_S = 60
 # Tests that need a single server process: a part of their name, and the reason.
 ONE_PROCESS_ONLY = [
     ("test_console", "starts what it needs; the tests' clusters have no console.address"),
+    ("test_credentials.py", "starts one server, because each process counts wrong signatures for itself"),
     ("test_crash.py", "a failpoint aborts the process that comes to it; crashes in clusters are the simulator's"),
     ("test_damage.py", "damages the one copy there is; a cluster repairs such damage from the others"),
     ("test_damaged_pages.py", "damages the databases of the one server there is"),

@@ -10,7 +10,7 @@ from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY
 from harness.sigv4 import EMPTY_SHA256, Signer
 
 # More than each of these ports keeps open.
-CONNECTIONS = 300
+CONNECTIONS = 540
 HOST = ("Host", "localhost")
 # The answer `100 Continue` shows that the server waits for the body.
 NO_BODY = [("Content-Length", "100"), ("Expect", "100-continue")]

@@ -31,8 +31,6 @@ async fn with_bucket() -> (Arc<Gateway>, Arc<TestOm>) {
 
 #[tokio::test]
 async fn every_operation_in_every_mode_passes_authentication() {
-    let (gateway, om) = with_bucket().await;
-    om.put_key("bucket", "key").await;
     let payloads = [
         None,
         Some("UNSIGNED-PAYLOAD"),
@@ -44,6 +42,9 @@ async fn every_operation_in_every_mode_passes_authentication() {
     ];
     let mut requests = 0;
     for (method, uri, is_signed) in every_route("/bucket", "/key") {
+        // Each route gets a new gateway, because a throttled one would not look at the signatures.
+        let (gateway, om) = with_bucket().await;
+        om.put_key("bucket", "key").await;
         for payload in payloads {
             for signing in [Signing::Header, Signing::Presigned, Signing::PresignedV2, Signing::None] {
                 let mut call = Call::new(method, &uri).signing(signing);

@@ -10,7 +10,9 @@
 
 use std::sync::Arc;
 
+use auth::redact::{self, REDACTED};
 use auth::{AuthError, Identity, PolicyError};
+use client::http::Throttled;
 use client::service::CallError;
 use http::StatusCode;
 use wire::names::NameError;
@@ -93,10 +95,14 @@ impl S3Error {
         Self { is_of_sts: true, ..self }
     }
 
-    /// 400 InvalidArgument about one parameter or header.
+    /// 400 InvalidArgument about one parameter or header. Credentials are not repeated.
     pub(crate) fn invalid_argument(message: impl Into<String>, name: &str, value: &str) -> Self {
         let error = Self::bad_request("InvalidArgument", message).with("ArgumentName", name);
-        if value.is_empty() { error } else { error.with("ArgumentValue", clip(value)) }
+        match value {
+            "" => error,
+            _ if redact::is_credential(name) => error.with("ArgumentValue", REDACTED),
+            _ => error.with("ArgumentValue", clip(&String::from_utf8_lossy(&redact::urls(value.as_bytes())))),
+        }
     }
 
     /// 400 InvalidRequest.
@@ -282,6 +288,14 @@ impl From<AuthError> for S3Error {
         let mut refusal = Self::new(error.s3_code(), error.status(), error.to_string());
         refusal.details = error.details();
         refusal
+    }
+}
+
+/// The status is not 503, because a load balancer could then take the server out of service for everybody.
+impl From<Throttled> for S3Error {
+    fn from(throttled: Throttled) -> Self {
+        Self::new("SlowDown", StatusCode::TOO_MANY_REQUESTS, format!("The request was refused: {throttled}."))
+            .with_header("retry-after", throttled.retry_after_s.to_string())
     }
 }
 

@@ -72,7 +72,7 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ),
     (
         "s3.connections_max",
-        "connections served at once; never more than half of the files the process may open",
+        "connections served at once, of which one user may have about two thirds; never more than half of the files the process may open",
     ),
     (
         "s3.trusted_proxies",
@@ -80,7 +80,7 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ),
     (
         "s3.body_memory",
-        "memory for uploads in flight, of which each user has a share; downloads may take half as much besides",
+        "memory for uploads in flight, of which each user has a share; downloads may take half as much besides, and so may XML bodies and listings",
     ),
     ("s3.shutdown_deadline", "requests still running are cut off so long after a signal"),
     ("s3.certificate", "PEM file with the certificate chain of the S3 port: then it speaks HTTPS"),

@@ -13,8 +13,8 @@
 //! truncated body must never end cleanly. If replicas failed for different reasons, the error is the one that
 //! gives most hope: a datanode that is away may come back, but a damaged block may not recover.
 //!
-//! Memory: a datanode in this process reads ahead. So a stream whose client is slow holds
-//! [`READ_AHEAD_BYTES`], which the caller takes out of its memory budget.
+//! Memory: a datanode reads ahead, so a stream holds [`READ_AHEAD_BYTES`], which the caller takes out of its
+//! memory budget. A [`KeyCursor`] can read in pieces instead, and can give up all it holds while its client is slow.
 //!
 //! A download may take longer than a token lives. Before a block is opened, OM renews its token if that
 //! expires soon, together with those of the blocks that follow. If a datanode refuses a token anyway, it is
@@ -51,7 +51,7 @@ use crate::session::Session;
 
 /// The most memory a stream holds: the run being sent and the next one, of 512 KiB each (see datanode).
 pub const READ_AHEAD_BYTES: usize = 1 << 20;
-/// The most memory a stream of [`KeyReader::read_in_pieces`] holds: one piece, and half of another that is
+/// The most memory a cursor without read-ahead holds: one piece, and half of another that is
 /// being sent.
 pub const PIECES_BYTES: usize = PIECE_BYTES + PIECE_BYTES / 2;
 /// Size of a piece in bytes: two chunks.
@@ -90,55 +90,39 @@ impl KeyReader {
         first: LayoutPage,
         range: Range<u64>,
     ) -> KeyStream {
-        self.read_by(u64::MAX, bucket, write_id, first, range)
+        Box::pin(stream::try_unfold(self.cursor(bucket, write_id, first, range), |mut cursor| async {
+            Ok(cursor.next().await?.map(|bytes| (bytes, cursor)))
+        }))
     }
 
-    /// Like [`Self::read`], for when memory is scarce. It asks datanodes for one small piece at a time, so
-    /// that none reads ahead.
-    pub fn read_in_pieces(
+    /// Like [`Self::read`], for a caller that controls how much memory the read holds.
+    pub fn cursor(
         self: &Arc<Self>,
         bucket: BucketRef,
         write_id: WriteId,
         first: LayoutPage,
         range: Range<u64>,
-    ) -> KeyStream {
-        self.read_by(PIECE_BYTES as u64, bucket, write_id, first, range)
-    }
-
-    fn read_by(
-        self: &Arc<Self>,
-        piece_bytes: u64,
-        bucket: BucketRef,
-        write_id: WriteId,
-        first: LayoutPage,
-        range: Range<u64>,
-    ) -> KeyStream {
-        let mut reading = Reading {
+    ) -> KeyCursor {
+        let mut cursor = KeyCursor {
             reader: self.clone(),
             bucket,
             write_id,
-            piece_bytes,
+            piece_bytes: u64::MAX,
             position: range.start,
             end: range.end,
             page_end: first.start,
             slices: VecDeque::new(),
+            slices_max: usize::MAX,
             open: None,
             last_good: None,
         };
-        reading.take_page(first);
-        Box::pin(stream::unfold(Some(reading), |reading| async {
-            let mut reading = reading?;
-            match reading.next().await {
-                Ok(Some(bytes)) => Some((Ok(bytes), Some(reading))),
-                Ok(None) => None,
-                Err(failure) => Some((Err(failure), None)),
-            }
-        }))
+        cursor.take_page(first);
+        cursor
     }
 }
 
 /// A range that is being read.
-struct Reading {
+pub struct KeyCursor {
     reader: Arc<KeyReader>,
     bucket: BucketRef,
     write_id: WriteId,
@@ -150,6 +134,8 @@ struct Reading {
     /// Where the pages of the block list that were read so far end.
     page_end: u64,
     slices: VecDeque<Slice>,
+    /// Maximum number of blocks to keep of a page.
+    slices_max: usize,
     open: Option<OpenSlice>,
     /// The datanode that served the last run.
     last_good: Option<DatanodeId>,
@@ -200,8 +186,50 @@ impl Slice {
     }
 }
 
-impl Reading {
-    async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+impl KeyCursor {
+    /// Sets whether datanodes may read ahead from the next call to them on. If not, they are asked for one small
+    /// piece at a time.
+    pub fn set_read_ahead(&mut self, reads_ahead: bool) {
+        self.piece_bytes = if reads_ahead { u64::MAX } else { PIECE_BYTES as u64 };
+    }
+
+    /// Ends the current call to a datanode, which frees what was read ahead. The next read begins at `position`.
+    pub fn seek(&mut self, position: u64) {
+        if let Some(open) = self.open.take() {
+            self.close(open);
+        }
+        if self.slices.front().is_none_or(|slice| slice.start > position) {
+            self.slices.clear();
+            self.page_end = 0;
+        }
+        self.position = position;
+    }
+
+    /// Returns the number of entries of the block list that are in memory.
+    pub fn known_blocks(&self) -> usize {
+        self.slices.len()
+    }
+
+    /// Keeps at most `blocks_max` entries of the block list in memory. OM is asked for the others when they are
+    /// needed, which fails if the version has been deleted by then.
+    pub fn limit_known_blocks(&mut self, blocks_max: usize) {
+        self.slices_max = blocks_max;
+        if let Some(first_dropped) = self.slices.get(blocks_max) {
+            self.page_end = first_dropped.start;
+            self.slices.truncate(blocks_max);
+        }
+        self.slices.shrink_to_fit();
+    }
+
+    /// Ends the call to a datanode. The block stays known, so that a seek into it needs no call to OM.
+    fn close(&mut self, open: OpenSlice) {
+        let OpenSlice { mut slice, replica, .. } = open;
+        slice.replicas.push_front(replica);
+        self.slices.push_front(slice);
+    }
+
+    /// Returns the next bytes, or None at the end of the range. Must not be called again after a failure.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         while self.position < self.end {
             let Some(mut open) = self.open.take() else {
                 let mut slice = self.next_slice().await?;
@@ -230,6 +258,8 @@ impl Reading {
                     self.position += data.len() as u64;
                     if self.position < slice_end {
                         self.open = Some(open);
+                    } else {
+                        self.close(open);
                     }
                     if !data.is_empty() {
                         return Ok(Some(data));
@@ -383,9 +413,16 @@ impl Reading {
     fn take_page(&mut self, page: LayoutPage) {
         self.page_end = page.start;
         for (entry, token) in page.entries.into_iter().zip(page.tokens) {
-            let replicas = replicas_of(entry.block.container, &page.locations).into();
             let start = self.page_end;
+            if start >= self.end || self.slices.len() >= self.slices_max {
+                break;
+            }
             self.page_end += entry.length;
+            if self.page_end <= self.position {
+                continue;
+            }
+
+            let replicas = replicas_of(entry.block.container, &page.locations).into();
             self.slices.push_back(Slice {
                 start,
                 entry,

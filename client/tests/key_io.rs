@@ -9,7 +9,6 @@ use bytes::Bytes;
 use client::key_reader::KeyReader;
 use client::key_writer::BODY_MEMORY_MIN;
 use cluster::{BLOCK_MAX, Cluster, bucket, page_of, pattern};
-use futures_util::StreamExt;
 use wire::block::{
     BlockEntry,
     Replication::{One, Three},
@@ -68,10 +67,18 @@ async fn bodies_come_back_where_memory_is_scarce() {
                 let page = page_of(written.entries(), &cluster.ids(), u64::MAX);
                 let from = length / 3;
                 let range = from as u64..length as u64;
-                let pieces = reader.read_in_pieces(bucket(), WriteId::default(), page, range);
-                let pieces: Vec<Bytes> = pieces.map(Result::unwrap).collect().await;
-                assert!(pieces.iter().all(|piece| piece.len() <= 2 * CHUNK_BYTES));
-                assert!(pieces.concat() == data[from..]);
+                let mut cursor = reader.cursor(bucket(), WriteId::default(), page, range);
+                cursor.set_read_ahead(false);
+                let mut position = from;
+                while let Some(piece) = cursor.next().await.unwrap() {
+                    assert!(piece.len() <= 2 * CHUNK_BYTES && data[position..].starts_with(&piece));
+                    // The end of a long piece is read again.
+                    position += piece.len().min(100_000);
+                    if piece.len() > 100_000 {
+                        cursor.seek(position as u64);
+                    }
+                }
+                assert_eq!(position, length);
             }
         }
     }

@@ -821,15 +821,11 @@ async fn slow_heads_idle_connections_and_slow_bodies_are_ended() {
 
 #[tokio::test]
 async fn a_connection_too_many_is_told_so() {
-    let config = GatewayConfig { connections_max: 2, ..GatewayConfig::default() };
+    // A proxy's connections are never closed to make room.
+    let trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    let config = GatewayConfig { connections_max: 2, trusted_proxies, ..GatewayConfig::default() };
     let (address, shutdown, served) = served_with(config).await;
-    let mut kept = Vec::new();
-    for _ in 0..2 {
-        let mut stream = TcpStream::connect(address).await.unwrap();
-        stream.write_all(&Call::new("GET", "/bucket?location").wire()).await.unwrap();
-        read_until(&mut stream, "LocationConstraint>").await;
-        kept.push(stream);
-    }
+    let _kept = [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
     let mut third = TcpStream::connect(address).await.unwrap();
     let answer = read_until(&mut third, "</Error>").await;
     assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("SlowDown"), "{answer}");
@@ -874,7 +870,7 @@ async fn users_behind_a_proxy_are_not_one_address() {
     let config = GatewayConfig { connections_max: 16, trusted_proxies, ..GatewayConfig::default() };
     let (address, shutdown, served) = served_with(config).await;
     let mut silent = Vec::new();
-    for _ in 0..15 {
+    for _ in 0..10 {
         silent.push(TcpStream::connect(address).await.unwrap());
     }
     for stream in &mut silent {

@@ -31,6 +31,7 @@ use crate::access::budget::Budget;
 use crate::access::documents::LOGGING;
 use crate::access::gateway::Gateway;
 use crate::access::operation::Role;
+use crate::access::payer::Payer;
 use crate::access::request::RequestContext;
 use crate::body::request_body::Source;
 use crate::bucket::config::logging::{open_target, present};
@@ -201,7 +202,7 @@ async fn deliver_one(
 ) -> LogName {
     let _place = loop {
         // It gives up after a while.
-        if let Ok(place) = places.reserve(&owner, 1, 1).await {
+        if let Ok(place) = places.reserve(&Payer::user(&owner), 1, 1).await {
             break place;
         }
     };

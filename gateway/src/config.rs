@@ -51,13 +51,13 @@ pub struct GatewayConfig {
     /// Minimum speed of a request body in bytes per second, averaged over `body_rate_window`.
     pub body_rate_min: u64,
     /// The period over which the speed of a request body is measured. A client that reads nothing of an
-    /// answer for this long is disconnected.
+    /// answer for four times as long is disconnected.
     pub body_rate_window: Duration,
     /// How long open requests may take to finish at shutdown. Most supervisors kill a process after 30 s, so
     /// this is less.
     pub shutdown_deadline: Duration,
-    /// Maximum size of all request bodies in memory together, in bytes. Answers may use half as much again.
-    /// Under 64 large uploads the whole process may take 256 MiB.
+    /// Maximum size of all uploads in memory together, in bytes. Downloads may use half as much again,
+    /// and so may documents such as XML bodies and listings. Under 64 large uploads the whole process may take 256 MiB.
     pub body_memory_bytes: usize,
     /// Where every request is written down. None: nowhere.
     pub access_log: Option<AccessLog>,

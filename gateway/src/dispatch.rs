@@ -22,14 +22,16 @@ use wire::names::BucketName;
 
 use crate::access::activity::{About, Answered};
 use crate::access::authentication::{Caller, Signed, authenticate};
+use crate::access::budget::UNCHARGED_BYTES;
 use crate::access::gateway::Gateway;
+use crate::access::payer::Payer;
 use crate::access::request::{Connection, RequestContext};
 use crate::body::request_body::Source;
 use crate::bucket::config::cors::CrossOrigin;
 use crate::bucket_log::{self, Records};
 use crate::protocol::error::{Denial, S3Error, clip};
 use crate::protocol::query::Query;
-use crate::protocol::response::{self, Outcome, Response, X_AMZ_BUCKET_REGION};
+use crate::protocol::response::{self, Outcome, Response, ResponseBody, X_AMZ_BUCKET_REGION};
 use crate::protocol::target::{Target, bucket_of_host};
 use crate::protocol::website::error_page;
 use crate::protocol::{head, headers};
@@ -57,6 +59,7 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
     let connection = parts.extensions.get::<Connection>();
     let address = connection.and_then(|connection| connection.address);
     let is_of_page = method.is_safe() && connection.is_some_and(|connection| connection.is_console);
+    let mut payer = None;
     let work = async {
         settled?;
         match website {
@@ -65,7 +68,7 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
                 // In a box, because requests to S3 would otherwise carry the room that this needs.
                 Box::pin(website::visit(gateway.clone(), parts, body, bucket, id, logs)).await
             }
-            None => handle(gateway.clone(), parts, body, &mut about, &mut records).await,
+            None => handle(gateway.clone(), parts, body, &mut about, &mut records, &mut payer).await,
         }
     };
     let outcome = work.instrument(span).await;
@@ -84,7 +87,7 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
             }
             let level_is_server =
                 refusal.status.is_server_error() && refusal.status != StatusCode::NOT_IMPLEMENTED;
-            if level_is_server {
+            if level_is_server && !is_repeated_slow_down(&gateway, &refusal) {
                 tracing::warn!(request_id = id.as_str(), operation, code = refusal.code, message = %refusal.message, "request failed");
             } else {
                 tracing::debug!(request_id = id.as_str(), operation, code = refusal.code, message = %refusal.message, "request refused");
@@ -96,6 +99,12 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
             }
         }
     };
+    if let Err(refusal) =
+        charge_answer(&gateway, &payer.unwrap_or_else(|| Payer::stranger(address)), &mut response)
+    {
+        error = Some(refusal.code);
+        response = response::error(&refusal, &method, &clip(path.path()), id);
+    }
     response::stamp(&mut response, id);
     if let Some(cross_origin) = cross_origin {
         cross_origin.allow(&mut response).await;
@@ -124,6 +133,24 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
     bucket_log::log(&gateway, &mut response, records, id, (started_ns, answered.bytes_in > 0));
     remember(&gateway, answered);
     response
+}
+
+/// Charges for a large answer until the client has read it. This cannot wait, because the answer is in memory already.
+fn charge_answer(gateway: &Gateway, payer: &Payer, response: &mut Response) -> Result<(), S3Error> {
+    if let ResponseBody::Whole(bytes) = response.body_mut()
+        && bytes.len() > UNCHARGED_BYTES
+    {
+        let charged = gateway.document_memory.try_charge(payer, std::mem::take(bytes));
+        *bytes = charged.ok_or_else(|| S3Error::slow_down("too many answers have not been read yet"))?;
+    }
+    Ok(())
+}
+
+/// Whether this is a SlowDown and another one was logged in this second. Anybody can cause thousands of them, which
+/// must not fill the log's disk.
+fn is_repeated_slow_down(gateway: &Gateway, refusal: &S3Error) -> bool {
+    let now_s = wire::clock::steady_ns() / 1_000_000_000;
+    refusal.code == "SlowDown" && gateway.slow_down_logged_s.swap(now_s, Ordering::Relaxed) == now_s
 }
 
 /// Tells operators of a request.
@@ -183,6 +210,7 @@ async fn handle(
     body: Source,
     about: &mut About,
     records: &mut Records,
+    payer: &mut Option<Payer>,
 ) -> Outcome {
     if parts.version == Version::HTTP_11 && !parts.headers.contains_key(http::header::HOST) {
         return Err(S3Error::invalid_request("Missing required header for this request: Host"));
@@ -208,9 +236,7 @@ async fn handle(
         Ok((route, _)) if route.is_before_authentication => Caller::Anonymous(Payload::Unsigned),
         _ => authenticate(&gateway, Signed::Head(&parts, &target), received_ms).await?,
     };
-    if let (Caller::User(_), Some(standing)) = (&caller, &connection.standing) {
-        standing.prove();
-    }
+    *payer = Some(connection.charge(&caller, parts.uri.path())?);
     let (route, merged_headers) = found?;
     about.operation = Some(route.operation.name);
     about.user = caller.identity().cloned();

@@ -11,7 +11,8 @@
 //!
 //! Anybody who reaches the port can open connections and send nothing, or never finish a head. So there is a
 //! limit on connections that have not carried a validly signed request, and a lower one for each address.
-//! This leaves room for users with an account, and limits the memory for unfinished heads.
+//! This leaves room for users with an account, and limits the memory for unfinished heads. All other connections
+//! are charged to a payer, who has a share of them (see `connection_slot`).
 //!
 //! Invariants:
 //! * No client can hold a connection forever.
@@ -25,7 +26,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use auth::SIGNED_HEADERS_MAX;
@@ -41,6 +42,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -49,6 +51,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use wire::status::Failure;
 
+use crate::access::budget::Budget;
+use crate::access::connection_slot::ConnectionSlot;
 use crate::access::gateway::Gateway;
 use crate::access::request::Connection;
 use crate::body::request_body::Source;
@@ -63,6 +67,23 @@ use crate::protocol::response::{Response, ResponseBody};
 const UNPROVEN_PART: usize = 2;
 /// ... and those from one address at most one in this many.
 const UNPROVEN_PER_ADDRESS_PART: usize = 8;
+/// One in this many connections is never charged to a payer, so that new ones have time to send their first request.
+const NEWCOMER_PART: usize = 8;
+/// Maximum number of connections above the limit, while those that make room for them are being closed.
+const CLOSING_MAX: usize = 32;
+/// Number of connections that the kernel queues until they are accepted. A client that finds the queue full loses a second.
+const BACKLOG: i32 = 4096;
+/// Maximum number of bytes that wait in a socket to be sent. Bytes on their way do not count, so a long link stays full.
+/// Without it, each slow reader holds 4 MiB of the kernel's memory and seems to read nothing for minutes.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
+/// The same for a fast reader, for which the low limit would cost a fifth more time in the kernel.
+const FAST_UNSENT_BYTES_MAX: u32 = 2 << 20;
+/// A reader is fast once it has taken this many bytes, and no write was blocked for [`SLOW_WRITE`] meanwhile.
+const FAST_READER_BYTES: usize = 2 << 20;
+const SLOW_WRITE: Duration = Duration::from_millis(250);
+/// A write may be blocked for this many times `body_rate_window`. A client with the minimum speed of a body needs about
+/// this long for the unsent bytes.
+const WRITE_WINDOWS: u32 = 4;
 /// Maximum size of a request's head in bytes. S3 allows 8 KB of headers in addition to the URL.
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// How long to wait after `accept` failed, as it does while no file descriptors are left.
@@ -149,8 +170,10 @@ async fn serve(
     tls: Option<Arc<Tls>>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    let all = Arc::new(Semaphore::new(gateway.config.connections_max));
+    SockRef::from(&listener).listen(BACKLOG)?;
     let connections_max = gateway.config.connections_max;
+    let all = Arc::new(Semaphore::new(connections_max + CLOSING_MAX));
+    let charged = Budget::new(connections_max - connections_max / NEWCOMER_PART);
     let lobby = Lobby::new(connections_max / UNPROVEN_PART, connections_max / UNPROVEN_PER_ADDRESS_PART);
     let tasks = TaskTracker::new();
     let abort = CancellationToken::new();
@@ -167,23 +190,31 @@ async fn serve(
                 continue;
             }
         };
-        let is_trusted = gateway.is_trusted(address.ip());
-        let standing = (!is_trusted).then(|| lobby.enter(address.ip()));
-        let Ok(permit) = all.clone().try_acquire_owned() else {
+
+        if all.available_permits() <= CLOSING_MAX && !lobby.make_room() {
             metrics::connection_refused();
             // Send this if the socket accepts it at once. Do not wait for the client.
-            drop(stream.try_write(TOO_MANY));
+            drop(SockRef::from(&stream).send(TOO_MANY));
             continue;
+        }
+        let permit = tokio::select! {
+            () = shutdown.cancelled() => break,
+            permit = all.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
         };
+
+        let is_trusted = gateway.is_trusted(address.ip());
+        let standing = (!is_trusted).then(|| lobby.enter(address.ip()));
         let about = Connection {
             address: Some(address.ip()),
             is_trusted,
             is_secure: tls.is_some(),
             tls: None,
             is_console: false,
-            standing: standing.clone(),
+            slot: Some(ConnectionSlot::new(charged.clone(), standing.clone())),
         };
-        let connection = serve_connection(gateway.clone(), stream, tls.clone(), shutdown.clone(), about);
+        // In a box, because the task would otherwise have room for it twice.
+        let connection =
+            Box::pin(serve_connection(gateway.clone(), stream, tls.clone(), shutdown.clone(), about));
         let abort = abort.clone();
         tasks.spawn(async move {
             let _held = permit;
@@ -236,6 +267,7 @@ async fn serve_connection(
             }
         },
     };
+    limit_unsent(&stream, UNSENT_BYTES_MAX);
     about.tls = stream.session();
     let phase = Arc::new(AtomicU8::new(IDLE));
     let io = TokioIo::new(Timed::new(stream, phase.clone(), &gateway.config));
@@ -245,7 +277,8 @@ async fn serve_connection(
         .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(gateway.config.connection_buffer_bytes);
     let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-        phase.store(REQUEST, Ordering::Release);
+        let is_chunked = request.body().size_hint().exact().is_none();
+        phase.store(if is_chunked { CHUNKED_REQUEST } else { REQUEST }, Ordering::Release);
         let (gateway, phase, about) = (gateway.clone(), phase.clone(), about.clone());
         async move {
             let (parts, body) = request.into_parts();
@@ -266,6 +299,21 @@ async fn serve_connection(
         tracing::debug!(%error, "a connection broke");
     }
 }
+
+/// Sets how many bytes may wait in a socket to be sent.
+#[cfg(target_os = "linux")]
+fn limit_unsent(stream: &Stream, bytes: u32) {
+    let socket: &TcpStream = match stream {
+        Stream::Plain(socket) => socket,
+        Stream::Secure(stream) => stream.get_ref().0,
+    };
+    if let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(bytes) {
+        tracing::debug!(%error, "the unsent bytes of a connection could not be limited");
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn limit_unsent(_: &Stream, _: u32) {}
 
 /// Whether a proxy reports that its client uses HTTPS. Several values are ignored, because the client may
 /// have sent the first one itself.
@@ -302,6 +350,8 @@ const IDLE: u8 = 0;
 const HEAD: u8 = 1;
 /// A request is being answered. Its body has a minimum speed of its own.
 const REQUEST: u8 = 2;
+/// The same for a request whose body comes in HTTP chunks.
+const CHUNKED_REQUEST: u8 = 3;
 
 /// A response body that marks the connection as idle when it is dropped.
 struct Answered {
@@ -350,6 +400,10 @@ struct Timed {
     write_timeout: Duration,
     /// Since when writing has been blocked.
     stuck_since: Option<Instant>,
+    /// Whether other tasks get their turn before the next read.
+    must_yield: bool,
+    /// Number of bytes written since the last slow write.
+    written_quickly: usize,
 }
 
 impl Timed {
@@ -363,8 +417,10 @@ impl Timed {
             writing: Timer::default(),
             idle_timeout: config.idle_timeout,
             header_timeout: config.header_timeout,
-            write_timeout: config.body_rate_window,
+            write_timeout: config.body_rate_window * WRITE_WINDOWS,
             stuck_since: None,
+            must_yield: false,
+            written_quickly: 0,
         }
     }
 
@@ -384,8 +440,22 @@ impl Timed {
     }
 
     fn note_read(&mut self) {
+        // hyper skips the padding of a chunk's size line byte by byte, and would do so for megabytes without a pause.
+        self.must_yield = self.phase.load(Ordering::Acquire) == CHUNKED_REQUEST;
         if self.phase.compare_exchange(IDLE, HEAD, Ordering::AcqRel, Ordering::Acquire).is_ok() {
             (self.seen, self.since) = (HEAD, None);
+        }
+    }
+
+    /// Adapts the limit of unsent bytes to the client's speed.
+    fn note_written(&mut self, bytes: usize) {
+        let was_fast = self.written_quickly >= FAST_READER_BYTES;
+        let is_slow_write = self.stuck_since.is_some_and(|since| since.elapsed() >= SLOW_WRITE);
+        self.written_quickly = if is_slow_write { 0 } else { self.written_quickly.saturating_add(bytes) };
+
+        let is_fast = self.written_quickly >= FAST_READER_BYTES;
+        if is_fast != was_fast {
+            limit_unsent(&self.stream, if is_fast { FAST_UNSENT_BYTES_MAX } else { UNSENT_BYTES_MAX });
         }
     }
 
@@ -395,7 +465,10 @@ impl Timed {
         context: &mut Context<'_>,
     ) -> Poll<io::Result<T>> {
         if outcome.is_ready() {
-            self.stuck_since = None;
+            // A client that still reads the end of an answer is not idle.
+            if self.stuck_since.take().is_some() && self.seen == IDLE {
+                self.since = Some(Instant::now());
+            }
             return outcome;
         }
         let since = *self.stuck_since.get_or_insert_with(Instant::now);
@@ -436,6 +509,9 @@ impl AsyncRead for Timed {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        if std::mem::take(&mut this.must_yield) {
+            ready!(pin!(tokio::task::yield_now()).poll(context));
+        }
         match Pin::new(&mut this.stream).poll_read(context, buffer) {
             Poll::Pending if this.read_is_late(context) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
             Poll::Pending => Poll::Pending,
@@ -449,9 +525,7 @@ impl AsyncRead for Timed {
 
 impl AsyncWrite for Timed {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        let this = self.get_mut();
-        let outcome = Pin::new(&mut this.stream).poll_write(context, data);
-        this.watch_write(outcome, context)
+        self.poll_write_vectored(context, &[io::IoSlice::new(data)])
     }
 
     fn poll_write_vectored(
@@ -460,7 +534,14 @@ impl AsyncWrite for Timed {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let outcome = Pin::new(&mut this.stream).poll_write_vectored(context, slices);
+        // TLS has a buffer of its own. It is emptied first, so that it holds only one write for a slow reader.
+        let outcome = match Pin::new(&mut this.stream).poll_flush(context)? {
+            Poll::Ready(()) => Pin::new(&mut this.stream).poll_write_vectored(context, slices),
+            Poll::Pending => Poll::Pending,
+        };
+        if let Poll::Ready(Ok(bytes)) = &outcome {
+            this.note_written(*bytes);
+        }
         this.watch_write(outcome, context)
     }
 
@@ -469,11 +550,18 @@ impl AsyncWrite for Timed {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_flush(context)
+        let this = self.get_mut();
+        let outcome = Pin::new(&mut this.stream).poll_flush(context);
+        if outcome.is_ready() {
+            this.note_written(0);
+        }
+        this.watch_write(outcome, context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(context)
+        let this = self.get_mut();
+        let outcome = Pin::new(&mut this.stream).poll_shutdown(context);
+        this.watch_write(outcome, context)
     }
 }
 

@@ -49,9 +49,7 @@ async fn authenticate_form(context: &RequestContext, body: &[u8]) -> Result<Arc<
     let caller = authenticate(&context.gateway, signed, context.received_ms).await?;
     let signer = caller.identity().cloned().zip(caller.signature());
     let (user, signature) = signer.ok_or_else(|| S3Error::access_denied("The request is not signed."))?;
-    if let Some(standing) = &context.connection.standing {
-        standing.prove();
-    }
+    context.connection.charge(&caller, context.parts.uri.path())?;
     context.found(|log| log.form_user = Some((user.clone(), signature)));
     Ok(user)
 }

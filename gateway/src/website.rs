@@ -63,6 +63,7 @@ pub(crate) async fn visit(
     let Ok(name) = BucketName::new(&bucket) else { return Err(S3Error::no_such_bucket(&bucket)) };
     let context = Arc::new(context_of(gateway, parts, bucket, name.clone())?);
     about.key = context.target.key.clone();
+    context.connection.charge(&context.caller, context.parts.uri.path())?;
     if context.parts.method == Method::OPTIONS {
         return cors::preflight(&context, body).await;
     }

@@ -12,6 +12,7 @@
 //!
 //! Not here: proofs (see `auth`), the accept loop (see `serve`).
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -69,9 +70,7 @@ impl Lobby {
         if guests.waiting.get(&address).is_some_and(|waiting| waiting.len() >= self.per_address_max) {
             guests.send_away(address);
         } else if guests.count >= self.guests_max {
-            let fullest = guests.waiting.iter().max_by_key(|(_, waiting)| waiting.len());
-            let fullest = *fullest.expect("somebody waits, or there were not too many").0;
-            guests.send_away(fullest);
+            guests.make_room();
         }
         guests.next += 1;
         guests.count += 1;
@@ -81,9 +80,25 @@ impl Lobby {
         let is_proven = AtomicBool::new(false);
         Standing(Arc::new(Guest { lobby: self.clone(), address, number, is_proven, sent_away }))
     }
+
+    /// Sends a connection away because the port is full. Returns false if none waits.
+    pub fn make_room(&self) -> bool {
+        self.guests.lock().make_room()
+    }
 }
 
 impl Guests {
+    /// Sends away the oldest connection of the addresses that have the most.
+    fn make_room(&mut self) -> bool {
+        let fullest = self
+            .waiting
+            .iter()
+            .max_by_key(|(_, waiting)| (waiting.len(), Reverse(waiting.front().map(|(number, _)| *number))));
+        let Some((&address, _)) = fullest else { return false };
+        self.send_away(address);
+        true
+    }
+
     fn send_away(&mut self, address: IpAddr) {
         let oldest = self.waiting.get_mut(&address).and_then(VecDeque::pop_front);
         if let Some((_, sent_away)) = oldest {
@@ -196,6 +211,14 @@ mod tests {
         drop((all, many, single, next));
         let guests = lobby.guests.lock();
         assert_eq!((guests.count, guests.waiting.len()), (0, 0));
+    }
+
+    #[test]
+    fn among_equal_addresses_the_oldest_makes_room() {
+        let lobby = Lobby::new(2, 2);
+        let all = [1, 9, 2].map(|last| lobby.enter(address(last)));
+        assert_eq!(all.each_ref().map(is_sent_away), [true, false, false]);
+        assert_eq!([(); 3].map(|()| lobby.make_room()), [true, true, false]);
     }
 
     #[test]

@@ -3,7 +3,9 @@
 //!
 //! A user may hold up to three times as much as stays free. So one user can take three quarters, two users
 //! can take six sevenths together, and the next user always finds some. A user at the limit waits until one
-//! of their own requests ends.
+//! of their own requests ends. The links of a user count as another user, and all strangers count as one who may hold
+//! twice as much as stays free (see `payer`). In these accounts, what a request's own group holds counts double. So
+//! one link or address reaches its limit while others of the account are still served.
 //!
 //! A request names two amounts. It gets the `ample` one, which makes it fast, while there is plenty.
 //! Otherwise it gets the `least` one, which it cannot do without. That is only a few chunks for a slow
@@ -13,22 +15,30 @@
 //!
 //! Not here: what a request does with its memory (`body::store`, `client::key_writer`).
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::access::payer::Payer;
 use crate::protocol::error::S3Error;
 
 /// How long a request waits for memory before it fails with SlowDown.
 const MEMORY_WAIT: Duration = Duration::from_secs(30);
-/// A user may hold this many thirds of what stays free ...
+/// An account may hold this many thirds of what stays free ...
 const LEAST_PARTS: usize = 9;
-/// ... but gets ample amounts only up to this many thirds.
+/// ... and that of strangers this many ...
+const STRANGER_PARTS: usize = 6;
+/// ... but each gets ample amounts only up to this many thirds.
 const AMPLE_PARTS: usize = 1;
+/// Memory that is in use already is granted up to this many thirds, so that requests which wait cannot take it first.
+const IN_USE_PARTS: usize = 12;
 const SHARE_PARTS: usize = 3;
+/// A body or an answer may hold this many bytes without a grant. They are part of the cost of its connection.
+pub(crate) const UNCHARGED_BYTES: usize = 16 << 10;
 /// At this number of accounts, those without a request are removed. There are fewer connections than this.
 const ACCOUNTS_MAX: usize = 100_000;
 
@@ -42,14 +52,22 @@ pub(crate) struct Budget {
 
 struct State {
     free: usize,
-    /// By user, or by the network of anonymous clients.
-    accounts: HashMap<String, Account>,
+    /// By the user of their payers.
+    accounts: HashMap<String, Accounts>,
 }
 
+/// The two accounts of a user.
 #[derive(Default)]
-struct Account {
+struct Accounts {
+    own: Share,
+    groups: BTreeMap<u8, Share>,
+}
+
+/// What one payer has.
+#[derive(Default)]
+struct Share {
     held: usize,
-    /// Locked by the user's first waiting request, so that only one request of each user competes for what
+    /// Locked by the payer's first waiting request, so that only one request of each payer competes for what
     /// is freed.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
@@ -58,6 +76,7 @@ struct Account {
 pub(crate) struct Grant {
     budget: Arc<Budget>,
     pub(crate) user: String,
+    group: Option<u8>,
     amount: usize,
     /// Whether this is the ample amount.
     pub(crate) is_ample: bool,
@@ -69,70 +88,126 @@ impl Budget {
         Arc::new(Self { amount, state: Mutex::new(state), freed: Notify::new() })
     }
 
-    /// Reserves memory for a request of `user`: `ample` bytes, or `least` if memory is scarce. Fails after a
-    /// long wait.
+    /// Reserves memory for a request: `ample` bytes, or `least` if memory is scarce. Fails after a long wait.
     pub(crate) async fn reserve(
         self: &Arc<Self>,
-        user: &str,
+        payer: &Payer,
         ample: usize,
         least: usize,
     ) -> Result<Grant, S3Error> {
-        let turn = self.state.lock().account(user).turn.clone();
-        if let Ok(_turn) = turn.try_lock()
-            && let Some(grant) = self.try_take(user, ample, least)
-        {
-            return Ok(grant);
-        }
-        let granted = async {
-            let _turn = turn.lock().await;
-            loop {
-                let mut freed = std::pin::pin!(self.freed.notified());
-                freed.as_mut().enable();
-                if let Some(grant) = self.try_take(user, ample, least) {
-                    return grant;
-                }
-                freed.await;
-            }
-        };
-        tokio::time::timeout(MEMORY_WAIT, granted)
+        tokio::time::timeout(MEMORY_WAIT, self.wait_for(payer, ample, least))
             .await
-            .map_err(|_| S3Error::slow_down("the memory for request bodies is used up"))
+            .map_err(|_| S3Error::slow_down("the memory for request bodies and answers is used up"))
     }
 
-    /// Takes this much for `user` if it is free and leaves enough to others.
+    /// Like [`Self::reserve`], but waits as long as it takes.
+    pub(crate) async fn wait_for(self: &Arc<Self>, payer: &Payer, ample: usize, least: usize) -> Grant {
+        let turn = self.state.lock().accounts(&payer.user).share(payer.group).turn.clone();
+        if let Ok(_turn) = turn.try_lock()
+            && let Some(grant) = self.try_reserve(payer, ample, least)
+        {
+            return grant;
+        }
+
+        let _turn = turn.lock().await;
+        loop {
+            let mut freed = std::pin::pin!(self.freed.notified());
+            freed.as_mut().enable();
+            if let Some(grant) = self.try_reserve(payer, ample, least) {
+                return grant;
+            }
+            freed.await;
+        }
+    }
+
+    /// Takes this much for `payer` if it is free and leaves enough to others.
+    pub(crate) fn try_reserve(self: &Arc<Self>, payer: &Payer, ample: usize, least: usize) -> Option<Grant> {
+        self.grant(payer, ample, least, if payer.is_stranger() { STRANGER_PARTS } else { LEAST_PARTS })
+    }
+
+    /// Like [`Self::try_reserve`], for the own account of `user`.
     pub(crate) fn try_take(self: &Arc<Self>, user: &str, ample: usize, least: usize) -> Option<Grant> {
+        self.grant(&Payer::user(user), ample, least, LEAST_PARTS)
+    }
+
+    /// Charges `payer` for bytes until they are dropped. Returns None if the payer holds too much.
+    pub(crate) fn try_charge(self: &Arc<Self>, payer: &Payer, bytes: Bytes) -> Option<Bytes> {
+        let grant = self.grant(payer, bytes.len(), bytes.len(), IN_USE_PARTS)?;
+        Some(guarded(bytes, grant))
+    }
+
+    fn grant(self: &Arc<Self>, payer: &Payer, ample: usize, least: usize, parts: usize) -> Option<Grant> {
         let mut state = self.state.lock();
         let free = state.free;
-        let account = state.account(user);
-        let leaves = |amount: usize, parts| {
-            free.checked_sub(amount)
-                .is_some_and(|left| account.held + amount <= left.saturating_mul(parts) / SHARE_PARTS)
+        let accounts = state.accounts(&payer.user);
+        let (of_account, of_group) = match payer.group {
+            None => (accounts.own.held, 0),
+            group => (accounts.groups.values().map(|share| share.held).sum(), accounts.share(group).held),
         };
-        let is_ample = leaves(ample, AMPLE_PARTS);
+        let leaves = |held: usize, amount: usize, parts| {
+            free.checked_sub(amount)
+                .is_some_and(|left| held + amount <= left.saturating_mul(parts) / SHARE_PARTS)
+        };
+
+        let is_ample = leaves(of_account, ample, AMPLE_PARTS);
         // A request for more than the whole budget could never be granted.
         let amount = if is_ample { ample } else { least.min(self.amount) };
-        // A user's only request gets its least amount if that much is free, even if it exceeds the user's
-        // share.
-        let is_only = account.held == 0 && amount <= free;
-        if !is_ample && !is_only && !leaves(amount, LEAST_PARTS) {
+        // An account's only request gets its least amount if that much is free, even if it exceeds the share.
+        let is_only = of_account == 0 && amount <= free;
+        if !is_ample && !is_only && !leaves(of_account + of_group, amount, parts) {
             return None;
         }
-        account.held += amount;
+
+        accounts.share(payer.group).held += amount;
         state.free -= amount;
-        Some(Grant { budget: self.clone(), user: user.to_owned(), amount, is_ample: amount >= ample })
+        let Payer { user, group } = payer.clone();
+        Some(Grant { budget: self.clone(), user, group, amount, is_ample: amount >= ample })
     }
 }
 
 impl State {
-    fn account(&mut self, user: &str) -> &mut Account {
+    fn accounts(&mut self, user: &str) -> &mut Accounts {
         if self.accounts.len() >= ACCOUNTS_MAX {
-            self.accounts.retain(|_, account| account.held > 0 || Arc::strong_count(&account.turn) > 1);
+            let is_used = |share: &Share| share.held > 0 || Arc::strong_count(&share.turn) > 1;
+            self.accounts
+                .retain(|_, accounts| is_used(&accounts.own) || accounts.groups.values().any(is_used));
         }
         self.accounts.entry(user.to_owned()).or_default()
     }
 }
 
+impl Accounts {
+    fn share(&mut self, group: Option<u8>) -> &mut Share {
+        match group {
+            Some(group) => self.groups.entry(group).or_default(),
+            None => &mut self.own,
+        }
+    }
+}
+
+/// Returns the same bytes, which keep `guard` alive until their last slice is dropped. A grant that is attached this
+/// way lasts as long as the memory, also after hyper has taken the bytes.
+pub(crate) fn guarded(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct Guarded<G> {
+        bytes: Bytes,
+        _guard: G,
+    }
+
+    impl<G> AsRef<[u8]> for Guarded<G> {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+
+    Bytes::from_owner(Guarded { bytes, _guard: guard })
+}
+
 impl Grant {
+    /// Whether `payer` is charged for this grant.
+    pub(super) fn is_of(&self, payer: &Payer) -> bool {
+        self.group == payer.group && self.user == payer.user
+    }
+
     /// Adds another grant of the same user to this one.
     pub(crate) fn join(&mut self, mut other: Self) {
         self.amount += std::mem::take(&mut other.amount);
@@ -143,8 +218,8 @@ impl Drop for Grant {
     fn drop(&mut self) {
         let mut state = self.budget.state.lock();
         state.free += self.amount;
-        if let Some(account) = state.accounts.get_mut(&self.user) {
-            account.held -= self.amount;
+        if let Some(accounts) = state.accounts.get_mut(&self.user) {
+            accounts.share(self.group).held -= self.amount;
         }
         drop(state);
         self.budget.freed.notify_waiters();
@@ -158,7 +233,7 @@ mod tests {
     use super::*;
 
     fn take(memory: &Arc<Budget>, user: &str, ample: usize, least: usize) -> Option<Grant> {
-        memory.reserve(user, ample, least).now_or_never().map(|granted| granted.ok().unwrap())
+        memory.reserve(&Payer::user(user), ample, least).now_or_never().map(|granted| granted.ok().unwrap())
     }
 
     #[tokio::test]
@@ -179,7 +254,37 @@ mod tests {
         assert!(take(&memory, "third", 10, 10).is_some());
         drop((held, others));
         let state = memory.state.lock();
-        assert!(state.free == 1000 && state.accounts.values().all(|account| account.held == 0));
+        assert!(state.free == 1000 && state.accounts.values().all(|accounts| accounts.own.held == 0));
+    }
+
+    fn take_all(memory: &Arc<Budget>, payer: &Payer) -> Vec<Grant> {
+        std::iter::from_fn(|| memory.try_reserve(payer, 1, 1)).collect()
+    }
+
+    #[test]
+    fn all_strangers_share_one_part() {
+        let memory = Budget::new(900);
+        let strangers = (0..=255).map(|last| Payer::stranger(Some([10, 0, 0, last].into())));
+        let held: Vec<_> = strangers.map(|stranger| take_all(&memory, &stranger)).collect();
+        assert_eq!((held[0].len(), held.iter().flatten().count()), (450, 600));
+    }
+
+    #[test]
+    fn a_link_leaves_some_to_its_signer_and_to_other_links() {
+        let memory = Budget::new(1000);
+        let link = |group| Payer { user: "signer".to_owned(), group: Some(group) };
+        let held = [link(1), link(2), Payer::user("signer")].map(|payer| take_all(&memory, &payer));
+        assert_eq!(held.each_ref().map(Vec::len), [600, 120, 210]);
+    }
+
+    #[test]
+    fn bytes_are_charged_until_their_last_slice_is_dropped() {
+        let memory = Budget::new(100);
+        let charge = || memory.try_charge(&Payer::user("one"), vec![0; 60].into());
+        let slice = charge().unwrap().slice(59..);
+        assert!(charge().is_none());
+        drop(slice);
+        assert!(charge().is_some());
     }
 
     #[tokio::test]
@@ -196,10 +301,11 @@ mod tests {
     async fn requests_wait_in_turn_and_not_for_ever() {
         let memory = Budget::new(100);
         let held = take(&memory, "one", 70, 70).unwrap();
-        let waiting = memory.reserve("one", 70, 70);
+        let one = Payer::user("one");
+        let waiting = memory.reserve(&one, 70, 70);
         let (granted, ()) = tokio::join!(waiting, async { drop(held) });
         let held = granted.ok().unwrap();
-        assert_eq!(memory.reserve("one", 70, 70).await.err().unwrap().status, 503);
+        assert_eq!(memory.reserve(&one, 70, 70).await.err().unwrap().status, 503);
         drop(held);
     }
 }

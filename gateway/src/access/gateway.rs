@@ -24,6 +24,12 @@ use crate::key_service::EncryptionKeys;
 use crate::metrics::RequestMetrics;
 use crate::protocol::response::RequestId;
 
+/// Maximum number of slow downloads that hold a piece at once. This also limits the calls to datanodes and the share of
+/// the processor that thousands of them get.
+const SLOW_READS_MAX: usize = 64;
+/// Maximum number of objects that are looked up at once for strangers and links.
+const VISITOR_LOOKUPS_MAX: usize = 128;
+
 /// The S3 gateway.
 pub struct Gateway {
     pub(crate) config: GatewayConfig,
@@ -40,6 +46,14 @@ pub struct Gateway {
     pub(crate) upload_memory: Arc<Budget>,
     pub(crate) md5: Arc<SharedMd5>,
     pub(crate) download_memory: Arc<Budget>,
+    /// The turns of downloads that have no memory of their own (see `object::download`).
+    pub(crate) slow_reads: Arc<Budget>,
+    /// The turns of strangers and links to look up an object.
+    pub(super) visitor_lookups: Arc<Budget>,
+    /// The memory for bodies and answers that are held as a whole, such as XML.
+    pub(crate) document_memory: Arc<Budget>,
+    /// The second of the steady clock in which SlowDown was last logged.
+    pub(crate) slow_down_logged_s: AtomicU64,
     pub(crate) metrics: RequestMetrics,
     next_request: AtomicU64,
 }
@@ -57,6 +71,7 @@ impl Gateway {
         let keys = SigningKeys::new(&config);
         let upload_memory = Budget::new(config.body_memory_bytes);
         let download_memory = Budget::new(config.body_memory_bytes / 2);
+        let document_memory = Budget::new(config.body_memory_bytes / 2);
         // Start at a random number, so that request ids do not repeat after a restart.
         let next_request = AtomicU64::new(wire::random::u64());
         Ok(Arc::new(Self {
@@ -74,6 +89,10 @@ impl Gateway {
             upload_memory,
             md5: Arc::default(),
             download_memory,
+            slow_reads: Budget::new(SLOW_READS_MAX),
+            visitor_lookups: Budget::new(VISITOR_LOOKUPS_MAX),
+            document_memory,
+            slow_down_logged_s: AtomicU64::new(u64::MAX),
             metrics: RequestMetrics::default(),
             next_request,
         }))

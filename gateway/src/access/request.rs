@@ -2,13 +2,11 @@
 //!
 //! Not here: how it is made (see `dispatch`), its body (see `body`).
 
-use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use auth::{Conditions, Identity, Signature};
-use client::http::Standing;
 use client::http::tls::TlsSession;
 use http::header::{REFERER, USER_AGENT};
 use http::request::Parts;
@@ -19,11 +17,17 @@ use wire::names::{BucketName, KeyName};
 use wire::om::{KeySettings, UserId, UserInfo};
 
 use crate::access::authentication::{Caller, User};
+use crate::access::budget::{Grant, UNCHARGED_BYTES};
+use crate::access::connection_slot::ConnectionSlot;
 use crate::access::gateway::Gateway;
 use crate::access::operation::Operation;
+use crate::access::payer::Payer;
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
 use crate::protocol::target::Target;
+
+/// Memory in bytes that an entry of a listing usually takes, in OM's page and in the answer together.
+const LISTED_ENTRY_BYTES: usize = 1024;
 
 /// The connection that a request came over.
 #[derive(Clone, Default)]
@@ -38,8 +42,20 @@ pub(crate) struct Connection {
     pub(crate) tls: Option<TlsSession>,
     /// Whether it came by way of the web console.
     pub(crate) is_console: bool,
-    /// Notified when a request has a valid signature. None for trusted proxies.
-    pub(crate) standing: Option<Standing>,
+    /// Its place on the S3 port. None for the console, whose port has its own limits.
+    pub(crate) slot: Option<Arc<ConnectionSlot>>,
+}
+
+impl Connection {
+    /// Charges the connection to the payer of a request for `path`, and returns that payer. Fails if the payer has too
+    /// many connections.
+    pub(crate) fn charge(&self, caller: &Caller, path: &str) -> Result<Payer, S3Error> {
+        let payer = Payer::of(caller, path, self.address);
+        if let Some(slot) = &self.slot {
+            slot.charge(&payer)?;
+        }
+        Ok(payer)
+    }
 }
 
 /// What handlers find out about a request for the access log of its bucket.
@@ -203,16 +219,33 @@ impl RequestContext {
         }
     }
 
-    /// Names whose share of the body memory the request uses: the user, or the network of an anonymous client.
-    pub(crate) fn memory_account(&self) -> Cow<'_, str> {
-        match &self.caller {
-            Caller::User(user) => Cow::Borrowed(&user.identity.user_id),
-            Caller::LogDelivery(source) => Cow::Borrowed(&source.owner),
-            Caller::Anonymous(_) => {
-                let network = self.connection.address.map(client::http::network_of);
-                network.map_or_else(String::new, |network| network.to_string()).into()
-            }
+    /// Returns who is charged for the memory that the request uses.
+    pub(crate) fn payer(&self) -> Payer {
+        Payer::of(&self.caller, self.parts.uri.path(), self.connection.address)
+    }
+
+    /// Waits until a stranger or a link may look up an object. Thousands of them can arrive at once, and the calls of
+    /// users to OM must not queue behind theirs. A user needs no turn.
+    pub(crate) async fn lookup_turn(&self) -> Result<Option<Grant>, S3Error> {
+        let payer = self.payer();
+        if payer.group.is_none() {
+            return Ok(None);
         }
+        let turn = self.gateway.visitor_lookups.reserve(&payer.ungrouped(), 1, 1).await;
+        turn.map(Some).map_err(|_| S3Error::slow_down("too many downloads are waiting to begin"))
+    }
+
+    /// Waits for the memory to read or write a document. A small one needs no grant.
+    pub(crate) async fn reserve_document(&self, bytes: usize) -> Result<Option<Grant>, S3Error> {
+        if bytes <= UNCHARGED_BYTES {
+            return Ok(None);
+        }
+        self.gateway.document_memory.reserve(&self.payer(), bytes, bytes).await.map(Some)
+    }
+
+    /// Waits for the memory to make a listing. The finished answer is charged by its real size (see `dispatch`).
+    pub(crate) async fn reserve_listing(&self, entries_max: u32) -> Result<Option<Grant>, S3Error> {
+        self.reserve_document(entries_max as usize * LISTED_ENTRY_BYTES).await
     }
 
     /// Returns the caller as the owner of a new bucket or object.

@@ -12,8 +12,6 @@ use std::iter::Peekable;
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
-use client::key_reader::KeyStream;
-use futures_util::{StreamExt, stream};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde_bytes::ByteBuf;
 use wire::limits::CHUNK_BYTES;
@@ -110,8 +108,10 @@ impl Encryptor {
 }
 
 /// Decrypts a range of an object.
-struct Decryptor {
+pub(super) struct Decryptor {
     cipher: LessSafeKey,
+    size: u64,
+    parts: Vec<PartRun>,
     segments: Peekable<Segments>,
     /// The bytes of the object that are wanted and have not been returned.
     wanted: Range<u64>,
@@ -122,8 +122,32 @@ struct Decryptor {
 }
 
 impl Decryptor {
+    /// Begins to decrypt the bytes `wanted` of an object. It must be given the bytes of `wire::segments::stored_range`.
+    pub(super) fn new(key: &DataKey, size: u64, parts: Vec<PartRun>, wanted: Range<u64>) -> Self {
+        let segments = Segments::new(size, &parts, wanted.start).peekable();
+        Self { cipher: cipher(&key.0), size, parts, segments, wanted, random: None, held: BytesMut::new() }
+    }
+
+    /// Goes back to `position`, which is in the bytes that were returned last or at their end. Returns the position of the
+    /// stored bytes that must be added next.
+    pub(super) fn rewind(&mut self, position: u64) -> u64 {
+        let segments = Segments::new(self.size, &self.parts, position);
+        let stored = segments.stored_start();
+        (self.segments, self.wanted.start, self.held) = (segments.peekable(), position, BytesMut::new());
+        stored
+    }
+
+    /// Fails if the stored bytes have ended before all wanted bytes were returned.
+    pub(super) fn check_end(&self) -> Result<(), Failure> {
+        if self.wanted.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::new(Status::Corrupt, "an encrypted object ends too early"))
+        }
+    }
+
     /// Adds stored bytes. Returns the wanted bytes of the segments that are complete.
-    fn add(&mut self, data: Bytes) -> Result<Bytes, Failure> {
+    pub(super) fn add(&mut self, data: Bytes) -> Result<Bytes, Failure> {
         let mut run = if self.held.is_empty() {
             // Usually nobody else has these bytes, so they can be decrypted in place.
             data.try_into_mut().unwrap_or_else(|data| BytesMut::from(&data[..]))
@@ -174,35 +198,6 @@ impl Decryptor {
     }
 }
 
-/// Decrypts the bytes `wanted` of an object. `stored` must be the bytes of `wire::segments::stored_range`.
-pub(crate) fn decrypt(
-    stored: KeyStream,
-    key: &DataKey,
-    size: u64,
-    parts: &[PartRun],
-    wanted: Range<u64>,
-) -> KeyStream {
-    let segments = Segments::new(size, parts, wanted.start).peekable();
-    let decryptor =
-        Decryptor { cipher: cipher(&key.0), segments, wanted, random: None, held: BytesMut::new() };
-    Box::pin(stream::unfold(Some((stored, decryptor)), |state| async {
-        let (mut stored, mut decryptor) = state?;
-        loop {
-            let outcome = match stored.next().await {
-                Some(Ok(data)) => decryptor.add(data),
-                Some(Err(failure)) => Err(failure),
-                None if decryptor.wanted.is_empty() => return None,
-                None => Err(Failure::new(Status::Corrupt, "an encrypted object ends too early")),
-            };
-            match outcome {
-                Ok(plain) if plain.is_empty() => {}
-                Ok(plain) => return Some((Ok(plain), Some((stored, decryptor)))),
-                Err(failure) => return Some((Err(failure), None)),
-            }
-        }
-    }))
-}
-
 #[cfg(test)]
 mod tests {
     use wire::segments::{PLAIN_BYTES, stored_bytes, stored_range};
@@ -224,7 +219,7 @@ mod tests {
         stored
     }
 
-    async fn read(
+    fn read(
         stored: &[u8],
         size: usize,
         parts: &[PartRun],
@@ -234,17 +229,19 @@ mod tests {
         let wanted = wanted.start as u64..wanted.end as u64;
         let range = stored_range(size as u64, parts, &wanted);
         let sent = stored.get(range.start as usize..stored.len().min(range.end as usize)).unwrap_or(&[]);
-        let runs: Vec<_> = sent.chunks(run).map(|run| Ok(Bytes::copy_from_slice(run))).collect();
-        let mut plain = decrypt(Box::pin(stream::iter(runs)), &KEY, size as u64, parts, wanted);
+        let mut decryptor = Decryptor::new(&KEY, size as u64, parts.to_vec(), wanted);
         let mut all = Vec::new();
-        while let Some(data) = plain.next().await {
-            all.extend_from_slice(&data.map_err(|failure| failure.status)?);
+        for run in sent.chunks(run) {
+            all.extend_from_slice(
+                &decryptor.add(Bytes::copy_from_slice(run)).map_err(|failure| failure.status)?,
+            );
         }
+        decryptor.check_end().map_err(|failure| failure.status)?;
         Ok(all)
     }
 
-    #[tokio::test]
-    async fn any_range_comes_back() {
+    #[test]
+    fn any_range_comes_back() {
         let first = body(2 * PLAIN + 100, 1);
         let second = body(PLAIN, 2);
         let parts =
@@ -256,31 +253,31 @@ mod tests {
         for (at, start) in edges.into_iter().enumerate() {
             for end in &edges[at + 1..] {
                 for run in [CHUNK_BYTES, 4 * CHUNK_BYTES, 50_001] {
-                    let read = read(&stored, whole.len(), &parts, start..*end, run).await.unwrap();
+                    let read = read(&stored, whole.len(), &parts, start..*end, run).unwrap();
                     assert!(read == whole[start..*end], "{start}..{end} in runs of {run}");
                 }
             }
         }
     }
 
-    #[tokio::test]
-    async fn changed_bytes_are_never_returned() {
+    #[test]
+    fn changed_bytes_are_never_returned() {
         let body = body(3 * PLAIN, 3);
         let stored = encrypted(&body, 1 << 20);
-        let outcome = async |stored: Vec<u8>| read(&stored, body.len(), &[], 0..body.len(), 1 << 20).await;
-        assert!(outcome(stored.clone()).await == Ok(body.clone()));
+        let outcome = |stored: Vec<u8>| read(&stored, body.len(), &[], 0..body.len(), 1 << 20);
+        assert!(outcome(stored.clone()) == Ok(body.clone()));
         for at in [0, 9, 12, 5000, CHUNK_BYTES - 1, stored.len() - 1] {
             let mut flipped = stored.clone();
             flipped[at] ^= 1;
-            assert_eq!(outcome(flipped).await, Err(Status::Corrupt), "a flipped bit in byte {at}");
+            assert_eq!(outcome(flipped), Err(Status::Corrupt), "a flipped bit in byte {at}");
         }
         let mut swapped = stored.clone();
         swapped[..2 * CHUNK_BYTES].rotate_left(CHUNK_BYTES);
-        assert_eq!(outcome(swapped).await, Err(Status::Corrupt), "swapped segments");
+        assert_eq!(outcome(swapped), Err(Status::Corrupt), "swapped segments");
         let of_another = [&stored[..CHUNK_BYTES], &encrypted(&body, 1 << 20)[CHUNK_BYTES..]].concat();
-        assert_eq!(outcome(of_another).await, Err(Status::Corrupt), "segments of another body");
+        assert_eq!(outcome(of_another), Err(Status::Corrupt), "segments of another body");
         for end in [stored.len() - 1, 2 * CHUNK_BYTES, 10] {
-            assert_eq!(outcome(stored[..end].to_vec()).await, Err(Status::Corrupt), "cut after {end} bytes");
+            assert_eq!(outcome(stored[..end].to_vec()), Err(Status::Corrupt), "cut after {end} bytes");
         }
     }
 

@@ -1,9 +1,11 @@
-//! Reads request bodies, removes their framing, computes their digests and stores them as blocks.
+//! Reads request bodies, removes their framing, computes their digests and stores them as blocks. Reads stored
+//! bodies back.
 //!
 //! Not here: committing a stored body (`object`), bodies of answers (`protocol::response`).
 
 mod digest;
 pub(crate) mod encryption;
 pub(crate) mod form;
+pub(crate) mod object_reader;
 pub(crate) mod request_body;
 pub(crate) mod store;

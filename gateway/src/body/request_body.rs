@@ -27,6 +27,7 @@ use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 
 use crate::access::authentication::Caller;
+use crate::access::budget::guarded;
 use crate::access::request::RequestContext;
 use crate::protocol::checksum;
 use crate::protocol::error::S3Error;
@@ -35,6 +36,10 @@ use crate::protocol::error::S3Error;
 const DRAIN_BYTES: u64 = 16 << 20;
 /// After an error, the rest of the body is read for at most this long. Then the connection is closed.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
+/// A body that is read whole is charged this many times, because its handler also holds what it parses from it.
+const DOCUMENT_COPIES: usize = 3;
+/// If one frame has more pieces of data than this, they are joined. A list of tiny pieces is larger than their bytes.
+const FRAME_PIECES_MAX: usize = 16;
 
 /// The stream that a body is read from.
 ///
@@ -228,6 +233,9 @@ impl RequestBody {
                     self.pace.count(data.len());
                     let mut out = Vec::with_capacity(2);
                     decoder.feed(data, &mut out)?;
+                    if out.len() > FRAME_PIECES_MAX {
+                        out = vec![out.concat().into()];
+                    }
                     self.ready.extend(out);
                 }
                 (None, _) => self.end()?,
@@ -279,7 +287,8 @@ pub(crate) async fn refuse_body(context: &RequestContext, source: Source) -> Res
     Err(S3Error::invalid_request(message))
 }
 
-/// Reads a whole body of at most `limit` bytes, such as XML, and checks its digests.
+/// Reads a whole body of at most `limit` bytes, such as XML, and checks its digests. Its memory is reserved before the
+/// first byte is read, and stays reserved until the result is dropped.
 pub(crate) async fn read_whole(
     context: &RequestContext,
     source: Source,
@@ -317,18 +326,22 @@ async fn read_claimed(
     if body.length().is_some_and(|length| length > limit as u64) {
         return Err(too_long());
     }
-    let mut whole = BytesMut::new();
+
+    let length = body.length().map(|length| length as usize);
+    let memory = context.reserve_document(DOCUMENT_COPIES * length.unwrap_or(limit)).await?;
+    let mut whole = BytesMut::with_capacity(length.unwrap_or(0));
     while let Some(data) = body.next().await? {
         if whole.len() + data.len() > limit {
             return Err(too_long());
         }
         whole.extend_from_slice(&data);
     }
+
     if let Some(hash) = signed_hash(context.caller.payload()) {
         hash.check(&checksum::sha256(&whole))?;
     }
     claims.check_whole(&whole, body.trailers())?;
-    Ok(whole.freeze())
+    Ok(guarded(whole.freeze(), memory))
 }
 
 /// Enforces the minimum speed of a body: a number of bytes in every time window.

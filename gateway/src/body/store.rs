@@ -18,10 +18,9 @@
 //! Not here: committing the blocks (PutObject, UploadPart), CRCs of chunks (client).
 
 use auth::Payload;
-use bytes::{Bytes, BytesMut};
-use client::key_reader::{KeyStream, READ_AHEAD_BYTES};
+use bytes::{BufMut, Bytes, BytesMut};
+use client::key_reader::READ_AHEAD_BYTES;
 use client::key_writer::{BODY_MEMORY_MIN, KeySink, WrittenBlocks, body_memory};
-use futures_util::StreamExt;
 use md5::{Digest, Md5};
 use wire::block::Replication;
 use wire::checksum::{Checksum, ChecksumAlgorithm};
@@ -37,6 +36,7 @@ use crate::access::request::RequestContext;
 use crate::access::shared_md5::BodyMd5;
 use crate::body::digest::{DigestPlan, DigestValues, Digests};
 use crate::body::encryption::Encryptor;
+use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::{RequestBody, Source, signed_hash};
 use crate::protocol::checksum::{Claims, check_checksum};
 use crate::protocol::error::S3Error;
@@ -51,6 +51,9 @@ const SMALL_BODY_BYTES: u64 = 64 << 10;
 const MD5_BATCH_BYTES: usize = 256 << 10;
 /// The size of a batch when memory is scarce.
 const SPARING_BATCH_BYTES: usize = CHUNK_BYTES;
+/// A piece of a body with fewer bytes than this is copied before it waits for its MD5. It is a slice that keeps a whole
+/// buffer of the connection in memory, and a client can fill the rest of that buffer with padding.
+const KEPT_SLICE_BYTES_MIN: usize = 32 << 10;
 
 /// A body that was stored.
 pub(crate) struct StoredBody {
@@ -152,7 +155,7 @@ async fn store_small(
     place: Place<'_>,
 ) -> Result<(WrittenBlocks, DigestValues), S3Error> {
     let memory = if place.data_key.is_some() { 2 * length } else { length };
-    let _memory = context.gateway.upload_memory.reserve(&context.memory_account(), memory, memory).await?;
+    let _memory = context.gateway.upload_memory.reserve(&context.payer(), memory, memory).await?;
     let data = gather(body, length).await?;
     let mut digests = Digests::new(plan);
     digests.update(&data);
@@ -185,7 +188,7 @@ async fn begin(
     // Beside what the writer has, two batches are in memory for MD5: one is being hashed, and one is waiting.
     let ample = beside + 2 * MD5_BATCH_BYTES + body_memory(length);
     let least = beside + 2 * SPARING_BATCH_BYTES + BODY_MEMORY_MIN.min(body_memory(length));
-    let memory = context.gateway.upload_memory.reserve(&context.memory_account(), ample, least).await?;
+    let memory = context.gateway.upload_memory.reserve(&context.payer(), ample, least).await?;
     let mut blocks = context.gateway.writer.begin(place.replication, length);
     if !memory.is_ample {
         blocks.spare_memory();
@@ -223,10 +226,14 @@ fn begin_md5(context: &RequestContext, memory: &Grant) -> BodyMd5 {
 /// Reads a whole small body. It is copied only if it arrives in several pieces.
 async fn gather(body: &mut RequestBody, length: usize) -> Result<Bytes, S3Error> {
     let Some(first) = body.next().await? else { return Ok(Bytes::new()) };
-    let Some(second) = body.next().await? else { return Ok(first) };
+    if first.len() == length {
+        // Only framing can follow, which must be verified.
+        while body.next().await?.is_some() {}
+        return Ok(first);
+    }
+
     let mut whole = BytesMut::with_capacity(length);
-    whole.extend_from_slice(&first);
-    whole.extend_from_slice(&second);
+    whole.put(first);
     while let Some(data) = body.next().await? {
         whole.extend_from_slice(&data);
     }
@@ -245,15 +252,30 @@ async fn stream(
     let mut md5 = begin_md5(context, &memory);
     let mut digests = Digests::new(plan);
     let mut received = 0;
+    let mut short_pieces = Vec::new();
     while let Some(data) = body.next().await? {
         received += data.len() as u64;
         if received > PUT_BYTES_MAX {
             return Err(S3Error::entity_too_large(received, PUT_BYTES_MAX));
         }
         digests.update(&data);
-        md5.add(data.clone()).await?;
+
+        let is_short = data.len() < KEPT_SLICE_BYTES_MIN;
+        if is_short {
+            short_pieces.extend_from_slice(&data);
+        }
+        if short_pieces.len() >= KEPT_SLICE_BYTES_MIN || (!is_short && !short_pieces.is_empty()) {
+            md5.add(std::mem::take(&mut short_pieces).into()).await?;
+        }
+        if !is_short {
+            md5.add(data.clone()).await?;
+        }
         sink.push(data).await?;
     }
+    if !short_pieces.is_empty() {
+        md5.add(short_pieces.into()).await?;
+    }
+
     let values = digests.finish(plan, md5.finish().await?);
     check_claims(context.caller.payload(), claims, &values, body)?;
     Ok((sink.finish().await?, values))
@@ -262,7 +284,7 @@ async fn stream(
 /// Stores bytes of another object. Computes new digests, because the copy has its own ETag and checksums.
 pub(crate) async fn store_copy(
     context: &RequestContext,
-    mut bytes: KeyStream,
+    mut bytes: Box<ObjectReader>,
     length: u64,
     algorithm: Option<ChecksumAlgorithm>,
     replication: Replication,
@@ -275,8 +297,7 @@ pub(crate) async fn store_copy(
     let plan = DigestPlan { sha256: false, algorithm };
     let mut md5 = begin_md5(context, &memory);
     let mut digests = Digests::new(plan);
-    while let Some(data) = bytes.next().await {
-        let data = data?;
+    while let Some(data) = bytes.next().await? {
         digests.update(&data);
         md5.add(data.clone()).await?;
         sink.push(data).await?;

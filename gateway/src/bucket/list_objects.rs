@@ -147,6 +147,7 @@ pub(crate) async fn list_objects(context: &Arc<RequestContext>, _: Source) -> Ou
         return Err(S3Error::invalid_argument("Invalid List Type specified in request", "list-type", other));
     }
     let parameters = Parameters::of(context)?;
+    let _memory = context.reserve_listing(parameters.max).await?;
     let marker = name_parameter(&context.query, "marker")?;
     let after = place_after(&marker, &parameters.prefix, &parameters.delimiter);
     let (page, bucket) = page(context, &parameters, after).await?;
@@ -167,6 +168,7 @@ pub(crate) async fn list_objects(context: &Arc<RequestContext>, _: Source) -> Ou
 /// ListObjectsV2.
 pub(crate) async fn list_objects_v2(context: &Arc<RequestContext>, _: Source) -> Outcome {
     let parameters = Parameters::of(context)?;
+    let _memory = context.reserve_listing(parameters.max).await?;
     let token = context.query.get("continuation-token");
     let start_after = name_parameter(&context.query, "start-after")?;
     // The token names the end of the last page, so it takes precedence over the start of the first one.

@@ -20,6 +20,7 @@ pub(crate) async fn list_multipart_uploads(context: &Arc<RequestContext>, _: Sou
     let key_marker = name_parameter(query, "key-marker")?;
     let encoding = Encoding::of(query)?;
     let max = page_size(query, "max-uploads")?;
+    let _memory = context.reserve_listing(max).await?;
     // Like S3, ignore an upload marker without a key marker.
     let upload_marker = query.get_set("upload-id-marker").filter(|_| !key_marker.is_empty());
     let upload_after =

@@ -20,6 +20,7 @@ use crate::protocol::xml::XmlWriter;
 /// Lists all versions of all keys. In a bucket that was never versioned, each key has the version `null`.
 pub(crate) async fn list_object_versions(context: &Arc<RequestContext>, _: Source) -> Outcome {
     let parameters = Parameters::of(context)?;
+    let _memory = context.reserve_listing(parameters.max).await?;
     let key_marker = name_parameter(&context.query, "key-marker")?;
     let version_marker = context.query.get_set("version-id-marker");
     if let Some(marker) = version_marker.filter(|_| key_marker.is_empty()) {

@@ -25,12 +25,13 @@ use wire::om::{
 
 use crate::access::permission::{Bucket, Interrupted, Subject};
 use crate::access::request::{RequestContext, detached};
+use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::{Source, refuse_body};
 use crate::body::store;
 use crate::object::commit::{Committed, NewKey, commit_object, new_version_id};
 use crate::object::encryption;
 use crate::object::expiration::{EXPIRATION, of_object};
-use crate::object::get::{open_stream, shown_checksum, whole_checksum};
+use crate::object::get::{shown_checksum, whole_checksum};
 use crate::object::put::{check_before_body, refuse_parameters};
 use crate::object::version::VERSION_ID;
 use crate::protocol::acl::NewAcl;
@@ -497,7 +498,7 @@ async fn copy_bytes(
     let (data_key, encryption) =
         encryption::new_key(context, wanted.encryption_of_copy(&info).as_ref()).await?.unzip();
     let source_key = open_source(context, &info).await?;
-    let stream = open_stream(context, source_bucket, found, 0..size, source_key.as_ref(), true);
+    let stream = ObjectReader::open(context, source_bucket, found, 0..size, source_key.as_ref());
     let body =
         store::store_copy(context, stream, size, algorithm, wanted.replication, data_key.as_ref()).await?;
     let attributes = wanted.changed_attributes(&info).unwrap_or(info.attributes);

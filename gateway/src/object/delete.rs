@@ -134,6 +134,8 @@ pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) 
         Some(_) => return Err(S3Error::malformed_xml()),
     };
     let wanted = root.children_named("Object").map(wanted).collect::<Result<Vec<_>, S3Error>>()?;
+    // A tree of many empty elements is far larger than the memory that was reserved for its text.
+    drop(root);
     if wanted.is_empty() || wanted.len() > DELETE_KEYS_MAX {
         return Err(S3Error::malformed_xml());
     }

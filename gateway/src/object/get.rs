@@ -3,17 +3,14 @@
 //! Invariant: an answer with status 200 or 206 carries exactly the bytes that it announces, or its connection
 //! breaks.
 //!
-//! Not here: reading blocks and verifying their checksums (client).
+//! Not here: sending the bytes (`download`), reading blocks and verifying their checksums (client).
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use auth::Action;
-use bytes::Bytes;
-use client::key_reader::{PIECES_BYTES, READ_AHEAD_BYTES};
 use client::service::CallError;
-use futures_util::{StreamExt, stream};
 use http::header::{
     ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH,
     CONTENT_RANGE, CONTENT_TYPE, ETAG, EXPIRES, HeaderName, HeaderValue, LAST_MODIFIED,
@@ -23,17 +20,15 @@ use wire::checksum::{Checksum, ChecksumAlgorithm};
 use wire::limits::LIST_ENTRIES_MAX;
 use wire::names::KeyName;
 use wire::om::{
-    BucketRef, DataKey, KeyFound, KeyInfo, KeySettings, LayoutPage, ListItem, ListKeys, LookupKey, PartRun,
-    Rejection, StorageClass,
+    KeyFound, KeyInfo, KeySettings, ListItem, ListKeys, LookupKey, PartRun, Rejection, StorageClass,
 };
-use wire::segments::stored_range;
-use wire::status::{Failure, Status};
 
 use crate::access::authentication::Caller;
 use crate::access::permission::Bucket;
 use crate::access::request::RequestContext;
-use crate::body::encryption::decrypt;
+use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::Source;
+use crate::object::download;
 use crate::object::encryption::{self, check_reader};
 use crate::object::expiration::{EXPIRATION, of_object};
 use crate::object::version::{self, IfDeleted};
@@ -46,7 +41,7 @@ use crate::protocol::lock;
 use crate::protocol::range::ByteRange;
 use crate::protocol::read_conditions::{READ, Verdict};
 use crate::protocol::response::Outcome;
-use crate::protocol::response::{self, Response, ResponseBody, set};
+use crate::protocol::response::{self, Response, set};
 use crate::protocol::xml::XmlWriter;
 
 /// The content type of an object that was stored without one, as on S3.
@@ -103,8 +98,10 @@ pub(crate) async fn read(
     }
     if has_body && !piece.bytes.is_empty() {
         let data_key = encryption::open(context, info.attributes.encryption.as_ref(), data_key).await?;
-        *answer.body_mut() =
-            open_body(context, bucket.reference, found, piece.bytes.clone(), data_key.as_ref()).await?;
+        let size = info.head.size;
+        let reader =
+            ObjectReader::open(context, bucket.reference, found, piece.bytes.clone(), data_key.as_ref());
+        *answer.body_mut() = download::open(context, reader, piece.bytes, size).await?;
     }
     Ok(answer)
 }
@@ -220,6 +217,7 @@ async fn look_up(context: &RequestContext, layout_from: Option<u64>) -> Result<(
             Err(error) => Err(version::refusal(context, &bucket, error, IfDeleted::NotFound)),
         }
     };
+    let _turn = context.lookup_turn().await?;
     for _ in 0..LOOK_UPS_MAX {
         let outcome = context.with_object_of(subject, look_up).await;
         if let Some((bucket, found)) = outcome.map_err(|error| no_such_key(error.into(), context))? {
@@ -506,61 +504,6 @@ fn override_headers(context: &RequestContext, headers: &mut HeaderMap) -> Result
         headers.insert(name, value);
     }
     Ok(())
-}
-
-/// Opens the body and waits for its first bytes, so that an early failure can still be answered as an error.
-async fn open_body(
-    context: &RequestContext,
-    bucket: BucketRef,
-    found: KeyFound,
-    bytes: Range<u64>,
-    data_key: Option<&DataKey>,
-) -> Result<ResponseBody, S3Error> {
-    let length = bytes.end - bytes.start;
-    // A client that reads slowly makes this many bytes wait in memory.
-    let held = |most: usize| most.min(usize::try_from(length).unwrap_or(usize::MAX));
-    let (ample, least) = (held(READ_AHEAD_BYTES), held(PIECES_BYTES));
-    let memory = context.gateway.download_memory.reserve(&context.memory_account(), ample, least).await?;
-    let mut stream = open_stream(context, bucket, found, bytes, data_key, memory.is_ample);
-    let first = match stream.next().await {
-        Some(Ok(first)) => first,
-        Some(Err(failure)) => return Err(CallError::Failed(failure).into()),
-        None => return Err(Failure::new(Status::Internal, "the object has no bytes").into()),
-    };
-    if first.len() as u64 == length {
-        return Ok(ResponseBody::Whole(first));
-    }
-    let rest = stream::iter([Ok::<Bytes, Failure>(first)]).chain(stream);
-    let rest: client::key_reader::KeyStream = Box::pin(rest.inspect(move |_| {
-        let _held = &memory;
-    }));
-    Ok(ResponseBody::Stream(rest, length))
-}
-
-/// Reads the bytes of a version that was just looked up. The caller must reserve memory: for the read-ahead, or less if
-/// `is_ample` is false.
-pub(crate) fn open_stream(
-    context: &RequestContext,
-    bucket: BucketRef,
-    found: KeyFound,
-    bytes: Range<u64>,
-    data_key: Option<&DataKey>,
-    is_ample: bool,
-) -> client::key_reader::KeyStream {
-    let KeyFound { info, layout, .. } = found;
-    let nothing = || LayoutPage { start: 0, entries: Vec::new(), tokens: Vec::new(), locations: Vec::new() };
-    let (first_page, size, reader) =
-        (layout.unwrap_or_else(nothing), info.head.size, &context.gateway.reader);
-    let read = |stored| match is_ample {
-        true => reader.read(bucket, info.write_id, first_page, stored),
-        false => reader.read_in_pieces(bucket, info.write_id, first_page, stored),
-    };
-    match data_key {
-        Some(data_key) => {
-            decrypt(read(stored_range(size, &info.parts, &bytes)), data_key, size, &info.parts, bytes)
-        }
-        None => read(bytes),
-    }
 }
 
 /// Whether a look-up failed because the key does not exist.

@@ -19,6 +19,7 @@ pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: Source) -> Outc
     let query = &context.query;
     let encoding = Encoding::of(query)?;
     let max = page_size(query, "max-parts")?;
+    let _memory = context.reserve_listing(max).await?;
     let marker = match query.get_set("part-number-marker") {
         None => 0,
         Some(text) => {

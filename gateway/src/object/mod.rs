@@ -5,6 +5,7 @@
 mod commit;
 pub(crate) mod copy;
 pub(crate) mod delete;
+mod download;
 mod encryption;
 pub(crate) mod expiration;
 pub(crate) mod get;

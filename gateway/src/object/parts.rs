@@ -14,11 +14,11 @@ use wire::om::{CommitPart, GetUpload, UploadInfo};
 
 use crate::access::permission::Bucket;
 use crate::access::request::{RequestContext, detached};
+use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::{Source, refuse_body};
 use crate::body::store::{self, StoredBody};
 use crate::object::copy::{CopySource, open_source, read_source, set_source_version};
 use crate::object::encryption::open_upload;
-use crate::object::get::open_stream;
 use crate::protocol::checksum::{self, Claims};
 use crate::protocol::encryption::show as show_encryption;
 use crate::protocol::error::S3Error;
@@ -85,7 +85,7 @@ pub(crate) async fn upload_part_copy(context: &Arc<RequestContext>, body: Source
     let length = bytes.end - bytes.start;
     let info = found.info.clone();
     let source_key = open_source(context, &info).await?;
-    let stream = open_stream(context, bucket.reference.clone(), found, bytes, source_key.as_ref(), true);
+    let stream = ObjectReader::open(context, bucket.reference.clone(), found, bytes, source_key.as_ref());
     let body =
         store::store_copy(context, stream, length, asked, upload.replication, data_key.as_ref()).await?;
     let etag = Etag::whole(body.md5);

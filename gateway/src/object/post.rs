@@ -42,9 +42,7 @@ pub(crate) async fn post_object(context: &Arc<RequestContext>, source: Source) -
             let policy = Policy::parse(fields.get("policy").unwrap_or(""))?;
             let sizes = policy.check(&fields, bucket.as_str(), context.received_ms)?;
             // Only now is it known that the signature is not an old one.
-            if let Some(standing) = &context.connection.standing {
-                standing.prove();
-            }
+            context.connection.charge(&caller, context.parts.uri.path())?;
             sizes
         }
         Caller::Anonymous(_) | Caller::LogDelivery(_) => None,

@@ -198,7 +198,7 @@ impl Reader {
     }
 }
 
-/// Number of chunks in a run: 512 KiB. A reader holds two runs, so a thousand slow readers hold a gigabyte. Larger runs
+/// Number of chunks in a run: 512 KiB. A reader holds two runs, so gateways ask for less for slow clients. Larger runs
 /// gain nothing, because the switch to a blocking thread is cheap compared to reading this much.
 pub(crate) const RUN_CHUNKS: u64 = 8;
 

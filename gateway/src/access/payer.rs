@@ -1,0 +1,73 @@
+//! Who is charged for the connections and the memory that a request uses.
+//!
+//! Each user has an account. The presigned links and forms of a user have a second one, because the signer does not
+//! control those who hold them. All strangers share one account, because addresses are cheap.
+//!
+//! Many people share the last two kinds of account, so these are divided into groups: by the path of a link, and by
+//! the network of a stranger or of the sender of a form. One group cannot use up its account.
+//!
+//! Not here: how much an account or a group may hold (`budget`).
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::IpAddr;
+
+use auth::Scheme;
+use client::http::network_of;
+
+use crate::access::authentication::Caller;
+
+/// Number of groups in an account. It is fixed, so that many links or addresses cannot make a budget large or slow.
+const GROUPS: u64 = 64;
+
+/// Who is charged for a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Payer {
+    /// The id of the user who signed the request. Empty for strangers.
+    pub(super) user: String,
+    /// The group of a link, form or stranger. None if the user sent the request.
+    pub(super) group: Option<u8>,
+}
+
+impl Payer {
+    /// Returns the payer of a request for `path` that came from `address`.
+    pub(crate) fn of(caller: &Caller, path: &str, address: Option<IpAddr>) -> Self {
+        let (user, scheme) = match caller {
+            Caller::User(user) => (&user.identity.user_id, user.verified.signature().scheme),
+            Caller::LogDelivery(source) => return Self::user(&source.owner),
+            Caller::Anonymous(_) => return Self::stranger(address),
+        };
+        if matches!(scheme, Scheme::QueryV4 | Scheme::QueryV2) {
+            Self::in_group(user, path)
+        } else if matches!(scheme, Scheme::FormV4 | Scheme::FormV2) {
+            Self::in_group(user, address.map(network_of))
+        } else {
+            Self::user(user)
+        }
+    }
+
+    /// Returns the payer of a user's own requests.
+    pub(crate) fn user(id: &str) -> Self {
+        Self { user: id.to_owned(), group: None }
+    }
+
+    /// Returns the payer of a request without a valid signature.
+    pub(crate) fn stranger(address: Option<IpAddr>) -> Self {
+        Self::in_group("", address.map(network_of))
+    }
+
+    fn in_group(user: &str, member: impl Hash) -> Self {
+        let mut hasher = DefaultHasher::new();
+        member.hash(&mut hasher);
+        Self { user: user.to_owned(), group: Some((hasher.finish() % GROUPS) as u8) }
+    }
+
+    /// Returns one payer for all groups of this account. Its requests wait in one queue, which is cheaper for things that
+    /// are held only for a moment.
+    pub(crate) fn ungrouped(&self) -> Self {
+        Self { user: self.user.clone(), group: self.group.map(|_| 0) }
+    }
+
+    pub(super) fn is_stranger(&self) -> bool {
+        self.user.is_empty()
+    }
+}

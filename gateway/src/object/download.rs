@@ -1,0 +1,241 @@
+//! Sends the bytes of an object at the speed of the client, and holds little memory for a slow one.
+//!
+//! A download is in one of two modes, and changes between them as its client's speed does:
+//!
+//! * A fast download has a grant of memory. It passes on whole runs without a copy, and the datanode reads ahead if
+//!   the grant is ample.
+//! * A slow download, or one for which no memory is left, waits for a turn, reads one piece, and passes on small copies
+//!   of it while the socket takes them. Then it drops the rest of the piece and gives up the turn. So it holds one small
+//!   frame while it waits for the client, and nothing in the datanode.
+//!
+//! Invariants:
+//! * No download waits for another one's client, because a turn ends soon whatever the client does.
+//! * A frame of more than [`UNCHARGED_BYTES`] is charged until the socket has taken it.
+//!
+//! Not here: which bytes are sent (`get`), the socket's own buffer and its timeouts (`server`).
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::key_reader::{PIECES_BYTES, READ_AHEAD_BYTES};
+use client::service::CallError;
+use futures_util::{StreamExt, stream};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+use wire::limits::CHUNK_BYTES;
+use wire::status::{Failure, Status};
+
+use crate::access::budget::{Grant, UNCHARGED_BYTES, guarded};
+use crate::access::gateway::Gateway;
+use crate::access::payer::Payer;
+use crate::access::request::RequestContext;
+use crate::body::object_reader::ObjectReader;
+use crate::protocol::error::S3Error;
+use crate::protocol::response::ResponseBody;
+
+/// A client is fast if it takes this many bytes within [`FAST_TIME`]. The buffers of a new socket hold less.
+const FAST_BYTES: usize = 512 << 10;
+const FAST_TIME: Duration = Duration::from_secs(1);
+/// A slow download gives up its turn if the socket has not taken a frame after this long.
+const FRAME_TIMEOUT: Duration = Duration::from_millis(5);
+/// Number of entries of the block list that a slow download may keep without a grant.
+const UNCHARGED_BLOCKS: usize = 8;
+/// Approximate size in bytes of such an entry, with its token and three replicas.
+const BLOCK_ENTRY_BYTES: usize = 512;
+
+/// Returns the body for the range `bytes` of an object of `size` bytes. Waits for the first of them, so that an early
+/// failure can still be answered as an error.
+pub(super) async fn open(
+    context: &RequestContext,
+    reader: Box<ObjectReader>,
+    bytes: Range<u64>,
+    size: u64,
+) -> Result<ResponseBody, S3Error> {
+    let length = bytes.end - bytes.start;
+    let mut download = Download {
+        gateway: context.gateway.clone(),
+        payer: context.payer(),
+        reader,
+        size,
+        left: bytes,
+        memory: None,
+        list_memory: None,
+        piece: None,
+        last_frame: None,
+        speed: Speed::default(),
+    };
+    download.speed_up();
+    if download.memory.is_none() {
+        download.slow_down();
+    }
+
+    let first = download.read().await.map_err(CallError::Failed)?;
+    if download.left.is_empty() && first.len() <= UNCHARGED_BYTES {
+        // A short range would keep the chunks around it in memory.
+        return Ok(ResponseBody::Whole(if length < size { Bytes::copy_from_slice(&first) } else { first }));
+    }
+
+    // The body is not polled while the client delays the head of the answer, so no turn may be held until then.
+    download.end_turn();
+    let first = download.track(first);
+    if download.left.is_empty() {
+        return Ok(ResponseBody::Stream(Box::pin(stream::iter([Ok(first)])), length));
+    }
+    let rest = stream::try_unfold(download, |mut download| async {
+        Ok(download.next().await?.map(|frame| (frame, download)))
+    });
+    Ok(ResponseBody::Stream(Box::pin(stream::iter([Ok(first)]).chain(rest)), length))
+}
+
+struct Download {
+    gateway: Arc<Gateway>,
+    payer: Payer,
+    reader: Box<ObjectReader>,
+    /// The size of the whole object in bytes.
+    size: u64,
+    /// The bytes that have not been passed on.
+    left: Range<u64>,
+    /// The memory of a fast download. None for a slow one.
+    memory: Option<Arc<Grant>>,
+    /// The memory for a long block list of a download that has been slow.
+    list_memory: Option<Grant>,
+    /// What a slow download has read and not passed on, and its turn.
+    piece: Option<(Bytes, Grant)>,
+    last_frame: Option<SentFrame>,
+    speed: Speed,
+}
+
+/// A frame that was passed on to the connection.
+struct SentFrame {
+    at: Instant,
+    bytes: usize,
+    /// Resolves when the socket has taken all of it.
+    written: oneshot::Receiver<()>,
+}
+
+impl Download {
+    /// Returns the next frame, or None at the end.
+    async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        if self.left.is_empty() {
+            return Ok(None);
+        }
+        if let Some(frame) = self.last_frame.take() {
+            self.follow_client(frame).await;
+        }
+        let data = self.read().await?;
+        Ok(Some(self.track(data)))
+    }
+
+    /// Waits until the client is ready for the frame after this one, and chooses the mode for it.
+    async fn follow_client(&mut self, mut frame: SentFrame) {
+        // hyper asks for more when it has nearly sent a large frame.
+        if self.memory.is_some() {
+            if self.speed.is_fast(frame.bytes, frame.at.elapsed()) == Some(false) {
+                self.slow_down();
+                let _ = frame.written.await;
+            }
+            return;
+        }
+
+        if self.piece.is_none() || timeout(FRAME_TIMEOUT, &mut frame.written).await.is_err() {
+            self.end_turn();
+            let _ = frame.written.await;
+        }
+        if self.speed.is_fast(frame.bytes, frame.at.elapsed()) == Some(true) {
+            self.speed_up();
+        }
+    }
+
+    /// Changes to the fast mode if there is memory for it.
+    fn speed_up(&mut self) {
+        // Datanodes read whole chunks.
+        let wanted = (self.left.end - self.left.start + 2 * CHUNK_BYTES as u64).min(self.size);
+        let [ample, least] = [READ_AHEAD_BYTES, PIECES_BYTES].map(|most| wanted.min(most as u64) as usize);
+        if let Some(memory) = self.gateway.download_memory.try_reserve(&self.payer, ample, least) {
+            self.end_turn();
+            self.reader.stored.set_read_ahead(memory.is_ample);
+            self.memory = Some(Arc::new(memory));
+        }
+    }
+
+    /// Changes to the slow mode.
+    fn slow_down(&mut self) {
+        self.reader.rewind(self.left.start);
+        self.reader.stored.set_read_ahead(false);
+        (self.memory, self.list_memory) = (None, None);
+
+        // With its whole block list, a download survives the deletion of its object.
+        let blocks = self.reader.stored.known_blocks();
+        if blocks > UNCHARGED_BLOCKS {
+            let bytes = blocks * BLOCK_ENTRY_BYTES;
+            self.list_memory = self.gateway.download_memory.try_reserve(&self.payer, bytes, bytes);
+        }
+        self.reader.stored.limit_known_blocks(if self.list_memory.is_some() {
+            blocks
+        } else {
+            UNCHARGED_BLOCKS
+        });
+    }
+
+    /// Returns the data of the next frame. There must be bytes left.
+    async fn read(&mut self) -> Result<Bytes, Failure> {
+        let (mut piece, turn) = match self.piece.take() {
+            Some(held) => held,
+            None => {
+                let turn = match self.memory {
+                    Some(_) => None,
+                    None => Some(self.gateway.slow_reads.wait_for(&self.payer.ungrouped(), 1, 1).await),
+                };
+                let too_short = || Failure::new(Status::Internal, "fewer bytes than the object has");
+                let data = self.reader.next().await?.ok_or_else(too_short)?;
+                let Some(turn) = turn else {
+                    self.left.start += data.len() as u64;
+                    return Ok(data);
+                };
+                (data, turn)
+            }
+        };
+
+        let data = Bytes::copy_from_slice(&piece.split_to(piece.len().min(UNCHARGED_BYTES)));
+        self.left.start += data.len() as u64;
+        if piece.is_empty() {
+            self.reader.rewind(self.left.start);
+        } else {
+            self.piece = Some((piece, turn));
+        }
+        Ok(data)
+    }
+
+    /// Drops the rest of a slow download's piece, which will be read again.
+    fn end_turn(&mut self) {
+        if self.piece.take().is_some() {
+            self.reader.rewind(self.left.start);
+        }
+    }
+
+    /// Makes a frame that keeps its memory charged and tells when it was written.
+    fn track(&mut self, data: Bytes) -> Bytes {
+        let (sender, written) = oneshot::channel();
+        self.last_frame = Some(SentFrame { at: Instant::now(), bytes: data.len(), written });
+        guarded(data, (self.memory.clone(), sender))
+    }
+}
+
+/// Measures the speed of a client. The time that it waits for the server does not count.
+#[derive(Default)]
+struct Speed {
+    bytes: usize,
+    took: Duration,
+}
+
+impl Speed {
+    /// Adds a frame. Returns whether the client is fast, or None if this measurement is not complete yet.
+    fn is_fast(&mut self, bytes: usize, took: Duration) -> Option<bool> {
+        self.bytes += bytes;
+        self.took += took;
+        let is_complete = self.bytes >= FAST_BYTES || self.took > FAST_TIME;
+        is_complete.then(|| std::mem::take(self).took <= FAST_TIME)
+    }
+}

@@ -19,8 +19,10 @@ PAUSE_S = 0.1
 class Flood:
     """A flood process that the test controls."""
 
+    MODULE = "harness.flood"
+
     def __init__(self, *words):
-        command = [sys.executable, "-m", "harness.flood", *map(str, words)]
+        command = [sys.executable, "-m", self.MODULE, *map(str, words)]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def __enter__(self):

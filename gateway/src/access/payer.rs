@@ -14,8 +14,6 @@ use std::net::IpAddr;
 use auth::Scheme;
 use client::http::network_of;
 
-use crate::access::authentication::Caller;
-
 /// Number of groups in an account. It is fixed, so that many links or addresses cannot make a budget large or slow.
 const GROUPS: u64 = 64;
 
@@ -29,13 +27,8 @@ pub(crate) struct Payer {
 }
 
 impl Payer {
-    /// Returns the payer of a request for `path` that came from `address`.
-    pub(crate) fn of(caller: &Caller, path: &str, address: Option<IpAddr>) -> Self {
-        let (user, scheme) = match caller {
-            Caller::User(user) => (&user.identity.user_id, user.verified.signature().scheme),
-            Caller::LogDelivery(source) => return Self::user(&source.owner),
-            Caller::Anonymous(_) => return Self::stranger(address),
-        };
+    /// Returns the payer of a request for `path` that `user` signed and that came from `address`.
+    pub(super) fn signed(user: &str, scheme: Scheme, path: &str, address: Option<IpAddr>) -> Self {
         if matches!(scheme, Scheme::QueryV4 | Scheme::QueryV2) {
             Self::in_group(user, path)
         } else if matches!(scheme, Scheme::FormV4 | Scheme::FormV2) {

@@ -50,11 +50,21 @@ impl Connection {
     /// Charges the connection to the payer of a request for `path`, and returns that payer. Fails if the payer has too
     /// many connections.
     pub(crate) fn charge(&self, caller: &Caller, path: &str) -> Result<Payer, S3Error> {
-        let payer = Payer::of(caller, path, self.address);
+        let payer = self.payer(caller, path);
         if let Some(slot) = &self.slot {
             slot.charge(&payer)?;
         }
         Ok(payer)
+    }
+
+    fn payer(&self, caller: &Caller, path: &str) -> Payer {
+        match caller {
+            Caller::User(user) => {
+                Payer::signed(&user.identity.user_id, user.verified.signature().scheme, path, self.address)
+            }
+            Caller::LogDelivery(source) => Payer::user(&source.owner),
+            Caller::Anonymous(_) => Payer::stranger(self.address),
+        }
     }
 }
 
@@ -221,7 +231,7 @@ impl RequestContext {
 
     /// Returns who is charged for the memory that the request uses.
     pub(crate) fn payer(&self) -> Payer {
-        Payer::of(&self.caller, self.parts.uri.path(), self.connection.address)
+        self.connection.payer(&self.caller, self.parts.uri.path())
     }
 
     /// Waits until a stranger or a link may look up an object. Thousands of them can arrive at once, and the calls of

@@ -73,3 +73,12 @@ def test_health_checks_of_minio_work_unless_a_bucket_has_their_name(server, s3, 
     s3.create_bucket(Bucket="minio")
     assert status() == 403
     s3.delete_bucket(Bucket="minio")
+
+
+@pytest.mark.parametrize("buster", ["1700000000", "v2=", "a1b2&c3", "0.5"])
+def test_reads_ignore_a_cache_buster(raw, s3, bucket, buster):
+    s3.put_object(Bucket=bucket, Key="pic.jpg", Body=b"picture")
+    target = f"/{bucket}/pic.jpg?{buster}"
+    assert [raw.request(method, target).status for method in ("PUT", "DELETE", "HEAD")] == [501, 501, 200]
+    assert raw.request("GET", target).body == b"picture"
+    assert raw.request("GET", f"{target}&torrent").status == 501

@@ -3,9 +3,9 @@
 //!
 //! A request's *sub-resource* is the query parameter that selects something other than the plain bucket or
 //! object. All of S3's sub-resources are listed here, so that one that is not implemented answers 501 with
-//! its operation's name. An unknown parameter without a value looks like a sub-resource and answers 501 too.
-//! Otherwise `PUT /bucket?new-feature` would be taken for CreateBucket. Other unknown parameters, such as
-//! `x-id=PutObject`, are ignored, as in S3.
+//! its operation's name. In a write, an unknown parameter without a value counts as a sub-resource and answers
+//! 501 too. Otherwise `PUT /bucket?new-feature` would be taken for CreateBucket. Other unknown parameters, such as
+//! `x-id=PutObject` or the cache buster in `GET /bucket/key?1700000000`, are ignored, as in S3.
 //!
 //! To add an operation, write its handler and one row.
 //!
@@ -407,7 +407,7 @@ pub(crate) fn find(
     headers: &HeaderMap,
 ) -> Result<&'static Route, S3Error> {
     // A browser asks about the URL that its request will have, whatever the sub-resource.
-    let subresource = if method == Method::OPTIONS { "" } else { subresource(scope, query)? };
+    let subresource = if method == Method::OPTIONS { "" } else { subresource(method, scope, query)? };
     let is_meant = |route: &&Route| route.scope == scope && route.subresource == subresource;
     let mut found = ROUTES.iter().filter(is_meant).filter(|route| route.method == method.as_str());
     found.find(|route| route.when.holds(query, headers)).ok_or_else(|| {
@@ -424,13 +424,13 @@ pub(crate) fn find(
 }
 
 /// Returns the sub-resource in `query`, or an empty string.
-fn subresource(scope: Scope, query: &Query) -> Result<&'static str, S3Error> {
+fn subresource(method: &Method, scope: Scope, query: &Query) -> Result<&'static str, S3Error> {
     let mut found = "";
     for parameter in query.iter().filter(|parameter| !parameter.name.is_empty()) {
         let name = parameter.name.as_str();
         let mut known = ROUTES.iter().filter(|route| route.subresource == name).peekable();
         if known.peek().is_none() {
-            if is_unknown_subresource(name, &parameter.value) {
+            if !method.is_safe() && is_unknown_subresource(name, &parameter.value) {
                 return Err(S3Error::not_implemented(&format!("the sub-resource {name:?}")));
             }
             continue;

@@ -52,15 +52,20 @@ actions! {
         ListAllMyBuckets
     }
     Bucket {
+        AllowVendedLogDeliveryForResource
+        CreateBucketMetadataTableConfiguration
         DeleteBucket
+        DeleteBucketMetadataTableConfiguration
         DeleteBucketPolicy
         DeleteBucketWebsite
         GetAccelerateConfiguration
         GetAnalyticsConfiguration
+        GetBucketAbac
         GetBucketAcl
         GetBucketCORS
         GetBucketLocation
         GetBucketLogging
+        GetBucketMetadataTableConfiguration
         GetBucketNotification
         GetBucketObjectLockConfiguration
         GetBucketOwnershipControls
@@ -80,8 +85,11 @@ actions! {
         ListBucket
         ListBucketMultipartUploads
         ListBucketVersions
+        ListTagsForResource
+        PauseReplication
         PutAccelerateConfiguration
         PutAnalyticsConfiguration
+        PutBucketAbac
         PutBucketAcl
         PutBucketCORS
         PutBucketLogging
@@ -100,16 +108,24 @@ actions! {
         PutLifecycleConfiguration
         PutMetricsConfiguration
         PutReplicationConfiguration
+        TagResource
+        UntagResource
+        UpdateBucketMetadataAnnotationTableConfiguration
+        UpdateBucketMetadataInventoryTableConfiguration
+        UpdateBucketMetadataJournalTableConfiguration
     }
     Object {
         AbortMultipartUpload
         BypassGovernanceRetention
         DeleteObject
+        DeleteObjectAnnotation
         DeleteObjectTagging
         DeleteObjectVersion
+        DeleteObjectVersionAnnotation
         DeleteObjectVersionTagging
         GetObject
         GetObjectAcl
+        GetObjectAnnotation
         GetObjectAttributes
         GetObjectLegalHold
         GetObjectRetention
@@ -117,24 +133,60 @@ actions! {
         GetObjectTorrent
         GetObjectVersion
         GetObjectVersionAcl
+        GetObjectVersionAnnotation
+        GetObjectVersionAnnotationForReplication
         GetObjectVersionAttributes
         GetObjectVersionForReplication
         GetObjectVersionTagging
+        GetObjectVersionTorrent
+        InitiateReplication
         ListMultipartUploadParts
+        ListObjectAnnotations
+        ListObjectVersionAnnotations
         ObjectOwnerOverrideToBucketOwner
         PutObject
         PutObjectAcl
+        PutObjectAnnotation
         PutObjectLegalHold
         PutObjectRetention
         PutObjectTagging
         PutObjectVersionAcl
+        PutObjectVersionAnnotation
         PutObjectVersionTagging
         ReplicateDelete
         ReplicateObject
+        ReplicateObjectAnnotation
         ReplicateTags
         RestoreObject
+        UpdateObjectEncryption
     }
 }
+
+/// The other actions in AWS's Service Authorization Reference for S3, with blanks between them. They are about accounts,
+/// access points, batch jobs and the like, so no request here has one.
+pub(crate) const CONTROL_ACTIONS: &str = "\
+    AssociateAccessGrantsIdentityCenter CreateAccessGrant CreateAccessGrantsInstance \
+    CreateAccessGrantsLocation CreateAccessPoint CreateAccessPointForObjectLambda CreateJob \
+    CreateMultiRegionAccessPoint CreateStorageLensGroup DeleteAccessGrant DeleteAccessGrantsInstance \
+    DeleteAccessGrantsInstanceResourcePolicy DeleteAccessGrantsLocation DeleteAccessPoint \
+    DeleteAccessPointForObjectLambda DeleteAccessPointPolicy DeleteAccessPointPolicyForObjectLambda \
+    DeleteJobTagging DeleteMultiRegionAccessPoint DeleteStorageLensConfiguration \
+    DeleteStorageLensConfigurationTagging DeleteStorageLensGroup DescribeJob \
+    DescribeMultiRegionAccessPointOperation DissociateAccessGrantsIdentityCenter GetAccessGrant \
+    GetAccessGrantsInstance GetAccessGrantsInstanceForPrefix GetAccessGrantsInstanceResourcePolicy \
+    GetAccessGrantsLocation GetAccessPoint GetAccessPointConfigurationForObjectLambda \
+    GetAccessPointForObjectLambda GetAccessPointPolicy GetAccessPointPolicyForObjectLambda \
+    GetAccessPointPolicyStatus GetAccessPointPolicyStatusForObjectLambda GetAccountPublicAccessBlock \
+    GetDataAccess GetJobTagging GetMultiRegionAccessPoint GetMultiRegionAccessPointPolicy \
+    GetMultiRegionAccessPointPolicyStatus GetMultiRegionAccessPointRoutes GetStorageLensConfiguration \
+    GetStorageLensConfigurationTagging GetStorageLensDashboard GetStorageLensGroup ListAccessGrants \
+    ListAccessGrantsInstances ListAccessGrantsLocations ListAccessPoints ListAccessPointsForObjectLambda \
+    ListCallerAccessGrants ListJobs ListMultiRegionAccessPoints ListStorageLensConfigurations \
+    ListStorageLensGroups PutAccessGrantsInstanceResourcePolicy PutAccessPointConfigurationForObjectLambda \
+    PutAccessPointPolicy PutAccessPointPolicyForObjectLambda PutAccessPointPublicAccessBlock \
+    PutAccountPublicAccessBlock PutJobTagging PutMultiRegionAccessPointPolicy PutStorageLensConfiguration \
+    PutStorageLensConfigurationTagging SubmitMultiRegionAccessPointRoutes UpdateAccessGrantsLocation \
+    UpdateJobPriority UpdateJobStatus UpdateStorageLensGroup";
 
 impl Action {
     /// Returns the action with this name, in any case.

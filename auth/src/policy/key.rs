@@ -24,7 +24,7 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 const MAX_KEYS_DEFAULT: &str = "1000";
 
 /// Keys that never have a value.
-const ABSENT: [&str; 23] = [
+const ABSENT: [&str; 33] = [
     "aws:calledvia",
     "aws:calledviafirst",
     "aws:calledvialast",
@@ -42,12 +42,22 @@ const ABSENT: [&str; 23] = [
     "aws:sourceowner",
     "aws:sourcevpc",
     "aws:sourcevpce",
+    "aws:tagkeys",
     "aws:tokenissuetime",
     "aws:vpcsourceip",
     "s3:accessgrantsinstancearn",
     "s3:accesspointnetworkorigin",
+    "s3:annotation-prefix",
     "s3:dataaccesspointaccount",
     "s3:dataaccesspointarn",
+    "s3:deliverysourcearn",
+    "s3:destinationregion",
+    "s3:inventoryaccessibleoptionalfields",
+    "s3:isreplicationpauserequest",
+    "s3:logtype",
+    "s3:max-annotation-results",
+    "s3:resourcearnbeingauthorized",
+    "s3:x-amz-object-if-match",
 ];
 
 /// Families of keys with a tag's key at the end that never have a value.

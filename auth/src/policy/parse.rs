@@ -2,7 +2,8 @@
 //!
 //! A policy is refused if any part of it is not understood, or if a part of it could never apply. Whoever
 //! writes it then learns of a mistake at once, and not when the data turns out to be public. The messages are
-//! S3's where it has one.
+//! S3's where it has one. Actions that are not about a bucket, such as `s3:ListAllMyBuckets`, are an exception. People
+//! copy them from the policies of users, so they are accepted and have no effect.
 //!
 //! # Principals
 //!
@@ -27,7 +28,7 @@ use super::json::Json;
 use super::key::Key;
 use super::pattern::{Pattern, Style, like};
 use super::statement::{Effect, Element, Principal, Resource, Statement};
-use crate::action::{Action, ActionSet, Scope};
+use crate::action::{Action, ActionSet, CONTROL_ACTIONS, Scope};
 use crate::error::clip;
 
 /// Maximum size of a policy in bytes, as on AWS.
@@ -49,11 +50,17 @@ const FIELDS: [&str; 9] = [
     "Condition",
 ];
 
-/// The actions that a bucket policy can name, with their names in lower case. The others are not about a
-/// bucket.
+/// The actions on buckets and objects, with their names in lower case.
 static ACTIONS: LazyLock<Vec<(Action, String)>> = LazyLock::new(|| {
     let actions = Action::ALL.iter().filter(|action| action.scope() != Scope::Service);
     actions.map(|action| (*action, action.name().to_ascii_lowercase())).collect()
+});
+
+/// The names of all other actions, in lower case.
+static OTHER_ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let of_service = Action::ALL.iter().filter(|action| action.scope() == Scope::Service);
+    let of_control = CONTROL_ACTIONS.split(' ').map(|name| format!("s3:{}", name.to_ascii_lowercase()));
+    of_service.map(|action| action.name().to_ascii_lowercase()).chain(of_control).collect()
 });
 
 /// Parses the document of a policy for this bucket.
@@ -177,7 +184,7 @@ fn parse_statement(json: &Json, bucket: &str, has_variables: bool) -> Result<Sta
         let named = parse_action(text)
             .ok_or_else(|| PolicyError::new("Policy has invalid action").with_detail(text))?;
         set = set.union(named);
-        if is_opposite {
+        if is_opposite || named.is_empty() {
             continue;
         }
         let usable = named.intersection(with_resource);
@@ -194,7 +201,8 @@ fn parse_statement(json: &Json, bucket: &str, has_variables: bool) -> Result<Sta
     Ok(Statement { sid, effect, principals, actions, resources, conditions })
 }
 
-/// Returns the actions that a text such as `s3:Get*` names. None if there are none. Case does not matter.
+/// Returns the actions on buckets and objects that a text such as `s3:Get*` names. None if it names no action of S3 at
+/// all. Case does not matter.
 fn parse_action(text: &str) -> Option<ActionSet> {
     let wanted = text.to_ascii_lowercase();
     if wanted != "*" && !wanted.starts_with("s3:") {
@@ -203,7 +211,7 @@ fn parse_action(text: &str) -> Option<ActionSet> {
     let is_named = like(&wanted);
     let names = ACTIONS.iter().filter(|(_, name)| is_named(name));
     let named = names.fold(ActionSet::default(), |set, (action, _)| set.union(ActionSet::only(*action)));
-    if named.is_empty() { None } else { Some(named) }
+    (!named.is_empty() || OTHER_ACTIONS.iter().any(|name| is_named(name))).then_some(named)
 }
 
 /// Parses an ARN with wildcards. Returns None if it cannot name this bucket or an object in it.
@@ -359,7 +367,7 @@ mod tests {
             (&statement(r#""Action":"GetObject""#), "Policy has invalid action"),
             (&statement(r#""Action":"s3:Getobjects""#), "Policy has invalid action"),
             (&statement(r#""Action":"ec2:*""#), "Policy has invalid action"),
-            (&statement(r#""Action":"s3:CreateBucket""#), "Policy has invalid action"),
+            (&statement(r#""Action":"s3:CreateBuckets""#), "Policy has invalid action"),
             (&statement(r#""Action":[]"#), "Policy has invalid action"),
             (
                 &statement(r#""Action":"*","NotAction":"*""#),

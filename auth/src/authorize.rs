@@ -87,6 +87,8 @@ pub enum Reason {
     OnlyBucketOwner(usize),
     /// The grant at this position would allow it, but the ACL is public and the bucket ignores such ACLs.
     PublicAclIgnored(usize),
+    /// It takes too much work to compare the request with the patterns of the policy.
+    TooCostly,
     /// No rule allows it.
     NoRule,
     /// The question does not name the resource of its action.
@@ -113,6 +115,7 @@ pub fn authorize(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
     }
     match policy.find(Effect::Deny, &Context { question, owner: rules.owner }) {
         Found::Statement(position) => Verdict::Denied(Reason::Statement(position)),
+        Found::TooCostly => Verdict::Denied(Reason::TooCostly),
         Found::Unknown if !matches!(verdict, Verdict::Denied(_)) => Verdict::NeedsObject,
         Found::Unknown | Found::Nothing => verdict,
     }
@@ -163,6 +166,7 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
             Found::Statement(position) if is_restricted => refusal = Reason::PublicPolicyRestricted(position),
             Found::Statement(position) => return Verdict::Allowed(Reason::Statement(position)),
             Found::Unknown => needs_object = !is_restricted,
+            Found::TooCostly => return Verdict::Denied(Reason::TooCostly),
             Found::Nothing => {}
         }
     }

@@ -54,6 +54,9 @@ pub fn explain(question: &Question<'_>, rules: &Rules<'_>, verdict: Verdict) -> 
             "grant {} of the ACL would allow {what} to {who}, but the ACL is public and the bucket has IgnorePublicAcls",
             position + 1
         ),
+        Reason::TooCostly => format!(
+            "{what} is denied to {who}, because the request's headers or keys are too long to compare with all patterns of the bucket policy"
+        ),
         Reason::NoRule => format!("no rule allows {what} to {who}"),
         Reason::NoResource => format!("the request does not name what {} is about", question.action.name()),
     }

@@ -21,6 +21,7 @@ use super::error::PolicyError;
 use super::key::{Context, Key, Values};
 use super::pattern::{Pattern, Style};
 use super::value::{Value, parse_bool, parse_number, parse_time};
+use super::work::Work;
 use crate::error::clip;
 
 /// Shortest prefixes of address ranges that still limit access, as on AWS. A policy with a shorter one is
@@ -37,6 +38,16 @@ pub(super) struct Condition {
     if_exists: bool,
     is_negated: bool,
     test: Test,
+    pub(super) dependence: Dependence,
+}
+
+/// What the result of a condition depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dependence {
+    /// Only on what all objects of a request have in common.
+    Request,
+    /// On the object or its version, too.
+    Object,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,7 +121,10 @@ impl Condition {
             Operator::Address => PolicyError::new("Invalid IP address in Conditions"),
             _ => PolicyError::new(format!("Invalid value in Conditions for operator {operator}")),
         })?;
-        Ok(Self { key, set, if_exists, is_negated, test })
+
+        let differs = test.patterns().flat_map(Pattern::variables).chain([&key]).any(Key::differs_by_object);
+        let dependence = if differs { Dependence::Object } else { Dependence::Request };
+        Ok(Self { key, set, if_exists, is_negated, test, dependence })
     }
 
     /// Returns whether it cannot be judged yet. See [`Key::is_unknown`].
@@ -120,12 +134,17 @@ impl Condition {
     }
 
     /// Returns whether the request fulfils it.
-    pub(super) fn holds(&self, context: &Context<'_>) -> bool {
+    pub(super) fn holds(&self, context: &Context<'_>, work: &Work) -> bool {
+        if work.is_exceeded() {
+            return false;
+        }
         let values = self.key.values(context);
+        work.add(values.steps());
+
         if let Test::Null(wanted) = &self.test {
             return wanted.contains(&matches!(values, Values::Missing));
         }
-        let fulfils = |value: &Value<'_>| self.test.matches(value, context) != self.is_negated;
+        let fulfils = |value: &Value<'_>| self.test.matches(value, context, work) != self.is_negated;
         let fulfils_in_set = |value: &Value<'_>| {
             let is_empty = matches!(value, Value::Text(text) if text.is_empty());
             match self.set {
@@ -215,19 +234,19 @@ impl Test {
         })
     }
 
-    fn matches(&self, value: &Value<'_>, context: &Context<'_>) -> bool {
+    fn matches(&self, value: &Value<'_>, context: &Context<'_>, work: &Work) -> bool {
         match self {
             Self::Text(patterns) => {
                 let text = value.text();
-                patterns.iter().any(|pattern| pattern.matches(&text, context))
+                patterns.iter().any(|pattern| pattern.matches(&text, context, work))
             }
             Self::Arn(arns) => {
                 let text = value.text();
+                let parts: Vec<&str> = text.splitn(ARN_PARTS, ':').collect();
                 let is_match = |arn: &Vec<Pattern>| {
-                    let mut parts = text.splitn(ARN_PARTS, ':');
-                    arn.iter().all(|part| parts.next().is_some_and(|text| part.matches(text, context)))
+                    arn.iter().zip(&parts).all(|(part, text)| part.matches(text, context, work))
                 };
-                arns.iter().any(is_match)
+                parts.len() == ARN_PARTS && arns.iter().any(is_match)
             }
             Self::Number(order, wanted) => value.number().is_some_and(|value| {
                 wanted.iter().any(|wanted| value.partial_cmp(wanted).is_some_and(order))
@@ -236,7 +255,10 @@ impl Test {
                 value.seconds().is_some_and(|value| wanted.iter().any(|wanted| order(value.cmp(wanted))))
             }
             Self::Bool(wanted) => value.truth().is_some_and(|value| wanted.contains(&value)),
-            Self::Binary(wanted) => wanted.iter().any(|wanted| wanted == value.text().as_bytes()),
+            Self::Binary(wanted) => {
+                let text = value.text();
+                wanted.iter().any(|wanted| wanted == text.as_bytes())
+            }
             Self::Address(ranges) => {
                 value.address().is_some_and(|address| ranges.iter().any(|range| range.contains(address)))
             }
@@ -346,7 +368,8 @@ mod tests {
     fn holds(operator: &str, wanted: &[&str], prefix: Option<&str>) -> bool {
         let listing = Listing { prefix, ..Listing::default() };
         let question = Question { listing, ..question(Action::ListBucket) };
-        condition(operator, "s3:prefix", wanted).holds(&Context { question: &question, owner: None })
+        condition(operator, "s3:prefix", wanted)
+            .holds(&Context { question: &question, owner: None }, &Work::default())
     }
 
     /// Judges a condition on the keys of the tags that a request sets.
@@ -355,7 +378,7 @@ mod tests {
         let settings = KeySettings { tags, ..KeySettings::default() };
         let question = Question { settings: Some(&settings), ..question(Action::PutObject) };
         let context = Context { question: &question, owner: None };
-        condition(operator, "s3:RequestObjectTagKeys", wanted).holds(&context)
+        condition(operator, "s3:RequestObjectTagKeys", wanted).holds(&context, &Work::default())
     }
 
     #[test]
@@ -472,8 +495,10 @@ mod tests {
         }
         let client = question(Action::GetObject);
         let context = Context { question: &client, owner: None };
-        assert!(condition("IpAddress", "aws:SourceIp", &["192.0.2.0/24"]).holds(&context));
-        assert!(!condition("NotIpAddress", "aws:SourceIp", &["192.0.2.0/24"]).holds(&context));
+        assert!(condition("IpAddress", "aws:SourceIp", &["192.0.2.0/24"]).holds(&context, &Work::default()));
+        assert!(
+            !condition("NotIpAddress", "aws:SourceIp", &["192.0.2.0/24"]).holds(&context, &Work::default())
+        );
     }
 
     #[test]

@@ -187,6 +187,17 @@ pub(super) enum Values<'a> {
     TagKeys(&'a [(String, String)]),
 }
 
+impl Values<'_> {
+    /// Returns the steps of work that it takes to decode them and to read them once.
+    pub(super) fn steps(&self) -> usize {
+        2 * match self {
+            Self::One(Value::Text(text)) => text.len(),
+            Self::TagKeys(tags) => tags.iter().map(|(key, _)| key.len()).sum(),
+            Self::Missing | Self::One(_) => 0,
+        }
+    }
+}
+
 impl Key {
     /// Finds the key with this name. Case does not matter.
     pub(super) fn parse(name: &str) -> Option<Self> {
@@ -281,6 +292,11 @@ impl Key {
     /// not say these yet.
     pub(super) fn is_of_object(&self) -> bool {
         self.is_of_existing_object() || self.is_of_settings()
+    }
+
+    /// Returns whether the value can differ between the objects of one request.
+    pub(super) fn differs_by_object(&self) -> bool {
+        self.is_of_object() || self.fact == Fact::VersionId
     }
 
     fn is_of_existing_object(&self) -> bool {

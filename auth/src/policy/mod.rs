@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! * A policy that is not understood whole is refused.
-//! * The time of a decision has a limit that depends only on the size of the policy and the request.
+//! * The time of a decision has a fixed limit, whatever the policy and the request are (see `work`).
 //!
 //! Not here: owners, ACLs and the order in which rules count (see `authorize`).
 
@@ -21,17 +21,24 @@ mod statement;
 #[cfg(test)]
 pub(crate) mod testing;
 mod value;
+mod work;
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use condition::Dependence;
 pub use error::PolicyError;
 pub(crate) use key::Context;
 pub(crate) use statement::Effect;
 use statement::{Match, Statement};
+use work::{Batch, Work};
 
 /// A bucket policy.
 #[derive(Debug, Clone)]
 pub struct Policy {
-    statements: Vec<Statement>,
+    statements: Arc<[Statement]>,
     is_public: bool,
+    /// See [`Self::for_batch`].
+    batch: Option<Arc<Mutex<Batch>>>,
 }
 
 /// Whether a policy has a statement for a request.
@@ -43,6 +50,8 @@ pub(crate) enum Found {
     Nothing,
     /// It depends on the object or on what the request sets of it, which the question does not say yet.
     Unknown,
+    /// The evaluation was given up, because it takes too much work.
+    TooCostly,
 }
 
 impl Policy {
@@ -50,7 +59,23 @@ impl Policy {
     pub fn parse(document: &[u8], bucket: &str) -> Result<Self, PolicyError> {
         let statements = parse::parse(document, bucket)?;
         let is_public = statements.iter().any(Statement::is_public);
-        Ok(Self { statements, is_public })
+        Ok(Self { statements: statements.into(), is_public, batch: None })
+    }
+
+    /// Returns the same policy for the questions of one request about this many keys. The questions may differ only in
+    /// action, key, version and object. Conditions on anything else are evaluated once, and all keys share a limit of work.
+    #[must_use]
+    pub fn for_batch(&self, keys: usize) -> Self {
+        Self { batch: Some(Arc::new(Mutex::new(Batch::new(keys)))), ..self.clone() }
+    }
+
+    /// Returns whether the caller should let other tasks run before it asks about the next key of a batch.
+    pub fn take_pause(&self) -> bool {
+        self.batch().is_some_and(|mut batch| batch.take_pause())
+    }
+
+    fn batch(&self) -> Option<MutexGuard<'_, Batch>> {
+        self.batch.as_ref().map(|batch| batch.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns whether the policy is public by AWS's definition: whether it allows access to more than fixed
@@ -75,18 +100,41 @@ impl Policy {
 
     /// Finds the first statement with this effect that applies to a request.
     pub(crate) fn find(&self, effect: Effect, context: &Context<'_>) -> Found {
+        let mut batch = self.batch();
+        if batch.as_ref().is_some_and(|batch| batch.is_exceeded()) {
+            return Found::TooCostly;
+        }
+
+        let work = Work::default();
         let mut found = Found::Nothing;
         for (position, statement) in self.statements.iter().enumerate() {
-            if statement.effect != effect {
+            if statement.effect != effect || !statement.is_about(context, &work) {
                 continue;
             }
-            match statement.applies(context) {
-                Match::Yes => return Found::Statement(position),
-                Match::Unknown => found = Found::Unknown,
-                Match::No => {}
+            let evaluate = || statement.holds(Dependence::Request, context, &work);
+            let common = match &mut batch {
+                Some(batch) => {
+                    *batch.common.entry((position, context.question.action)).or_insert_with(evaluate)
+                }
+                None => evaluate(),
+            };
+            if common == Match::No {
+                continue;
+            }
+            match (common, statement.holds(Dependence::Object, context, &work)) {
+                (_, Match::No) => {}
+                (Match::Yes, Match::Yes) => {
+                    found = Found::Statement(position);
+                    break;
+                }
+                _ => found = Found::Unknown,
             }
         }
-        found
+
+        if let Some(batch) = &mut batch {
+            batch.add(&work);
+        }
+        if work.is_exceeded() { Found::TooCostly } else { found }
     }
 }
 
@@ -169,5 +217,55 @@ mod tests {
             }
         }
         assert!(verdicts.iter().all(|count| *count > 100), "{verdicts:?}");
+    }
+
+    /// Returns a policy that denies if the key is like one of the patterns.
+    fn denying(key: &str, patterns: &[String]) -> Policy {
+        let text = format!(
+            r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Deny","Principal":"*","Action":"s3:*",
+            "Resource":"arn:aws:s3:::bucket*","Condition":{{"StringLike":{{"{key}":{patterns:?}}}}}}}}}"#
+        );
+        Policy::parse(text.as_bytes(), "bucket").unwrap()
+    }
+
+    /// Evaluates a policy for a question with this text as its prefix and its version.
+    fn find_for(policy: &Policy, action: Action, text: &str) -> Found {
+        let mut question = testing::question(action);
+        (question.listing.prefix, question.version_id) = (Some(text), Some(text));
+        policy.find(Effect::Deny, &Context { question: &question, owner: None })
+    }
+
+    #[test]
+    fn a_costly_evaluation_is_given_up() {
+        for (key, pattern, count) in
+            [("s3:prefix", "*ab*", 256), ("s3:prefix", "*?b*", 85), ("aws:userid", "${s3:prefix}", 200)]
+        {
+            let policy = denying(key, &vec![pattern.to_owned(); count]);
+            assert_eq!(find_for(&policy, Action::ListBucket, &"a".repeat(1024)), Found::Nothing, "{pattern}");
+            assert_eq!(
+                find_for(&policy, Action::ListBucket, &"a".repeat(30_000)),
+                Found::TooCostly,
+                "{pattern}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_batch_evaluates_common_conditions_once() {
+        let policy = denying("s3:prefix", &[format!("*{}b*", "?".repeat(250))]).for_batch(64);
+        for key in 0..64 {
+            assert_eq!(find_for(&policy, Action::ListBucket, &"a".repeat(32_000)), Found::Nothing);
+            assert_eq!(policy.take_pause(), key == 0);
+        }
+    }
+
+    #[test]
+    fn the_keys_of_a_batch_have_their_own_answers_and_one_limit() {
+        let policy = denying("s3:versionid", &vec!["*ab*".to_owned(); 256]).for_batch(8);
+        let find = |version: &str| find_for(&policy, Action::DeleteObjectVersion, version);
+        assert_eq!([find("a"), find("ab")], [Found::Nothing, Found::Statement(0)]);
+
+        let found = [(); 6].map(|()| find(&"a".repeat(1800)));
+        assert_eq!((found[0], found[5]), (Found::Nothing, Found::TooCostly));
     }
 }

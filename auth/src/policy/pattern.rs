@@ -2,21 +2,27 @@
 //!
 //! A pattern is cut at its asterisks. The first and the last part must be the text's start and end. Each other
 //! part is searched behind the one before it, and its first occurrence is the right one: a later one would
-//! leave less text for the rest. So nothing is tried twice, and one pass over the text is enough. Only a part
-//! with question marks may have to be compared at each place. [`Pattern::passes`] counts both, and a policy has
-//! a limit for it.
+//! leave less text for the rest. So nothing is tried twice, and one pass over the text is enough. Only a short part
+//! with question marks is compared at each place. [`Pattern::passes`] is an upper bound of both, and a policy has
+//! a limit for it. Each match also counts the work that it really does (see `work`).
 //!
 //! The value of a variable is a plain text, even if it contains an asterisk.
 //!
 //! Not here: the values of variables (see `key`).
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use super::key::{Context, Key, Values};
+use super::work::Work;
 
 /// Assumed length of a variable's value, in characters. It is more than a policy may have passes, so no variable
 /// stands between two asterisks together with a question mark.
 const VARIABLE_LENGTH: usize = 1024;
+/// Steps of work that it takes to begin a comparison or to copy a part.
+const START_STEPS: usize = 8;
+/// Steps of work that [`shift_and`] takes for each byte of the text, if the pattern is as long as a policy allows.
+const SHIFT_AND_STEPS: usize = 12;
 
 /// How a pattern is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,16 +90,26 @@ impl Pattern {
     }
 
     /// Returns whether the text matches. A variable without a value matches nothing.
-    pub(super) fn matches(&self, text: &str, context: &Context<'_>) -> bool {
+    pub(super) fn matches(&self, text: &str, context: &Context<'_>, work: &Work) -> bool {
+        work.add(START_STEPS);
+        if work.is_exceeded() {
+            return false;
+        }
+
         match &self.form {
-            Form::Fixed(glob) => glob.matches(text, self.style),
+            Form::Fixed(glob) => glob.matches(text, self.style, work),
             Form::Template(parts) => {
-                let value = |key: &Key| match key.values(context) {
-                    Values::One(value) => Some(Cow::Owned(value.text().into_owned())),
-                    Values::Missing | Values::TagKeys(_) => None,
+                work.add(START_STEPS * parts.len());
+                let value = |key: &Key| {
+                    let values = key.values(context);
+                    work.add(values.steps());
+                    match values {
+                        Values::One(value) => Some(Cow::Owned(value.text().into_owned())),
+                        Values::Missing | Values::TagKeys(_) => None,
+                    }
                 };
                 // What is longer than the text cannot match it.
-                Glob::of(parts, text.len(), value).is_some_and(|glob| glob.matches(text, self.style))
+                Glob::of(parts, text.len(), value).is_some_and(|glob| glob.matches(text, self.style, work))
             }
         }
     }
@@ -133,7 +149,7 @@ impl Pattern {
 pub(super) fn like(pattern: &str) -> impl Fn(&str) -> bool {
     let parts = parse_parts(pattern, Style::Wildcards, false);
     let glob = parts.and_then(|parts| Glob::of(&parts, usize::MAX, |_| None));
-    move |text| glob.as_ref().is_some_and(|glob| glob.matches(text, Style::Wildcards))
+    move |text| glob.as_ref().is_some_and(|glob| glob.matches(text, Style::Wildcards, &Work::default()))
 }
 
 fn parse_parts(text: &str, style: Style, has_variables: bool) -> Option<Vec<Part>> {
@@ -150,6 +166,7 @@ fn parse_parts(text: &str, style: Style, has_variables: bool) -> Option<Vec<Part
             continue;
         }
         match (style, first) {
+            (Style::Wildcards, '*') if matches!(parts.last(), Some(Part::Any)) => {}
             (Style::Wildcards, '*') => parts.push(Part::Any),
             (Style::Wildcards, '?') => parts.push(Part::One),
             _ => match parts.last_mut() {
@@ -210,14 +227,14 @@ impl Glob {
         if middle.is_empty() { 0 } else { 1 + lengths.sum::<usize>() }
     }
 
-    fn matches(&self, text: &str, style: Style) -> bool {
+    fn matches(&self, text: &str, style: Style, work: &Work) -> bool {
         let Some((first, others)) = self.0.split_first() else { return false };
         if let (Style::IgnoringCase, Segment::Text(wanted)) = (style, first) {
             return wanted.eq_ignore_ascii_case(text);
         }
         let Some((last, middle)) = others.split_last() else { return first.after(text) == Some("") };
         let Some(inner) = first.after(text).and_then(|rest| last.before(rest)) else { return false };
-        middle.iter().try_fold(inner, |rest, segment| segment.after_first(rest)).is_some()
+        middle.iter().try_fold(inner, |rest, segment| segment.after_first(rest, work)).is_some()
     }
 }
 
@@ -267,12 +284,52 @@ impl Segment {
     }
 
     /// Returns what follows the first occurrence of this in a text.
-    fn after_first<'a>(&self, text: &'a str) -> Option<&'a str> {
-        match self {
-            Self::Text(wanted) => text.find(wanted.as_str()).map(|at| &text[at + wanted.len()..]),
-            Self::Holes(_) => text.char_indices().find_map(|(at, _)| self.after(&text[at..])),
+    fn after_first<'a>(&self, text: &'a str, work: &Work) -> Option<&'a str> {
+        let (rest, length, steps_per_byte) = match self {
+            Self::Text(wanted) => {
+                (text.find(wanted.as_str()).map(|at| &text[at + wanted.len()..]), wanted.len(), 1)
+            }
+            Self::Holes(wanted) if wanted.len() > text.len() => return None,
+            Self::Holes(wanted) if wanted.len() <= SHIFT_AND_STEPS => {
+                (text.char_indices().find_map(|(at, _)| self.after(&text[at..])), wanted.len(), wanted.len())
+            }
+            Self::Holes(wanted) => (shift_and(wanted, text), wanted.len(), SHIFT_AND_STEPS),
+        };
+
+        let searched = text.len() - rest.map_or(0, str::len);
+        work.add(START_STEPS + steps_per_byte * (length + searched));
+        rest
+    }
+}
+
+/// Returns what follows the first occurrence of `wanted` in a text. This is the Shift-And algorithm, which reads each
+/// character once. Bit `n` of its state says whether the text so far ends with the first `n + 1` wanted characters.
+fn shift_and<'a>(wanted: &[Option<char>], text: &'a str) -> Option<&'a str> {
+    let last = wanted.len().checked_sub(1)?;
+    let mut state = vec![0u64; last / 64 + 1];
+
+    // Note the positions of the question marks, and those of each character.
+    let mut holes = state.clone();
+    let mut positions: BTreeMap<char, Vec<u64>> = BTreeMap::new();
+    for (at, character) in wanted.iter().enumerate() {
+        let mask = match character {
+            Some(character) => positions.entry(*character).or_insert_with(|| state.clone()),
+            None => &mut holes,
+        };
+        mask[at / 64] |= 1 << (at % 64);
+    }
+
+    for (at, character) in text.char_indices() {
+        let mask = positions.get(&character).unwrap_or(&holes);
+        let mut carry = 1;
+        for ((word, mask), holes) in state.iter_mut().zip(mask).zip(&holes) {
+            (*word, carry) = (((*word << 1) | carry) & (mask | holes), *word >> 63);
+        }
+        if state[last / 64] & (1 << (last % 64)) != 0 {
+            return Some(&text[at + character.len_utf8()..]);
         }
     }
+    None
 }
 
 #[cfg(test)]
@@ -282,7 +339,11 @@ mod tests {
     use crate::policy::testing::context;
 
     fn matches(pattern: &str, style: Style, text: &str) -> bool {
-        Pattern::parse(pattern, style, true).unwrap().matches(text, &context(Action::GetObject))
+        Pattern::parse(pattern, style, true).unwrap().matches(
+            text,
+            &context(Action::GetObject),
+            &Work::default(),
+        )
     }
 
     #[test]
@@ -328,7 +389,7 @@ mod tests {
         assert!(matches("${aws:userid, 'all'}", Style::Exact, "us*r"));
         assert!(!matches("*${aws:PrincipalTag/team}*", Style::Wildcards, "all"));
         let old = Pattern::parse("${aws:username}", Style::Exact, false).unwrap();
-        assert!(old.matches("${aws:username}", &context(Action::GetObject)));
+        assert!(old.matches("${aws:username}", &context(Action::GetObject), &Work::default()));
         for wrong in ["${aws:username", "${}", "${aws:foo}", "${aws:userid, x}", "${s3:RequestObjectTagKeys}"]
         {
             assert!(Pattern::parse(wrong, Style::Exact, true).is_none(), "{wrong}");
@@ -373,6 +434,16 @@ mod tests {
             ("*?${aws:userid}*", 3 + VARIABLE_LENGTH),
         ] {
             assert_eq!(Pattern::parse(text, Style::Wildcards, true).unwrap().passes(), passes, "{text}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn shift_and_finds_the_first_occurrence(pattern in "([aé]?[?]{0,50}){0,4}[aé?]", text in "[aéc]{0,300}") {
+            let wanted: Vec<_> = pattern.chars().map(|character| (character != '?').then_some(character)).collect();
+            let segment = Segment::Holes(wanted.clone());
+            let expected = text.char_indices().find_map(|(at, _)| segment.after(&text[at..]));
+            proptest::prop_assert_eq!(shift_and(&wanted, &text), expected);
         }
     }
 }

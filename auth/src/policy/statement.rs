@@ -2,9 +2,10 @@
 //!
 //! Not here: how it is parsed (see `parse`).
 
-use super::condition::Condition;
+use super::condition::{Condition, Dependence};
 use super::key::Context;
 use super::pattern::Pattern;
+use super::work::Work;
 use crate::action::{ActionSet, Scope};
 
 /// What a statement does with the requests that it applies to.
@@ -72,25 +73,26 @@ pub(super) enum Match {
 }
 
 impl Statement {
-    /// Judges whether it applies to a request.
-    pub(super) fn applies(&self, context: &Context<'_>) -> Match {
+    /// Returns whether it names the action, the requester and the resource of a request.
+    pub(super) fn is_about(&self, context: &Context<'_>, work: &Work) -> bool {
         let question = context.question;
         let user_id = question.requester.user_id();
-        let is_about = self.actions.contains(question.action)
+        self.actions.contains(question.action)
             && self.principals.includes(|principal| match principal {
                 Principal::Everybody => true,
                 Principal::User(id) => user_id == Some(id),
                 Principal::Service(name) => question.requester.service() == Some(name),
             })
-            && self.resources.includes(|resource| resource.matches(context));
-        if !is_about {
-            return Match::No;
-        }
+            && self.resources.includes(|resource| resource.matches(context, work))
+    }
+
+    /// Judges whether a request fulfils those of its conditions that have this dependence.
+    pub(super) fn holds(&self, dependence: Dependence, context: &Context<'_>, work: &Work) -> Match {
         let mut is_unknown = false;
-        for condition in &self.conditions {
+        for condition in self.conditions.iter().filter(|condition| condition.dependence == dependence) {
             if condition.is_unknown(context) {
                 is_unknown = true;
-            } else if !condition.holds(context) {
+            } else if !condition.holds(context, work) {
                 return Match::No;
             }
         }
@@ -116,18 +118,18 @@ impl Statement {
 }
 
 impl Resource {
-    fn matches(&self, context: &Context<'_>) -> bool {
+    fn matches(&self, context: &Context<'_>, work: &Work) -> bool {
         let question = context.question;
         let key = question.key.filter(|_| question.action.scope() == Scope::Object);
         match (self, key) {
             (Self::Bucket, key) => key.is_none(),
-            (Self::Objects(pattern), Some(key)) => pattern.matches(key, context),
+            (Self::Objects(pattern), Some(key)) => pattern.matches(key, context, work),
             (Self::Objects(_), None) => false,
             (Self::Path(pattern), key) => {
                 let bucket = question.bucket.unwrap_or("");
                 match key {
-                    Some(key) => pattern.matches(&format!("{bucket}/{key}"), context),
-                    None => pattern.matches(bucket, context),
+                    Some(key) => pattern.matches(&format!("{bucket}/{key}"), context, work),
+                    None => pattern.matches(bucket, context, work),
                 }
             }
         }

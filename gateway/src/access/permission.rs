@@ -611,16 +611,11 @@ impl RequestContext {
         mut bucket: Bucket,
         keys: &[(&str, Option<&str>)],
     ) -> Result<(Bucket, Vec<Result<Option<JudgedObject>, S3Error>>), Interrupted> {
-        let judge = |bucket: &Bucket| -> Vec<Result<bool, S3Error>> {
-            let (name, rules) = (&bucket.info.name, bucket.rules.of_owner(&bucket.info.owner.id.0));
-            let subjects = keys.iter().map(|(key, version_id)| Subject::of_list(name, key, *version_id));
-            subjects.map(|subject| self.judge(subject, None, true, &rules)).collect()
-        };
-        let mut verdicts = judge(&bucket);
+        let mut verdicts = self.judge_keys(&mut bucket, keys).await;
         if verdicts.iter().any(Result::is_err) {
             // The cached configuration may be outdated.
             bucket = self.fresh_bucket().await?;
-            verdicts = judge(&bucket);
+            verdicts = self.judge_keys(&mut bucket, keys).await;
             if verdicts.iter().any(Result::is_err) && !self.is_same_user().await? {
                 return Err(S3Error::access_key_moved().into());
             }
@@ -644,6 +639,23 @@ impl RequestContext {
             });
         }
         Ok((bucket, permitted))
+    }
+
+    /// Judges each key without its object. The bucket gets rules that bound the work for all keys together.
+    async fn judge_keys(
+        &self,
+        bucket: &mut Bucket,
+        keys: &[(&str, Option<&str>)],
+    ) -> Vec<Result<bool, S3Error>> {
+        bucket.rules = bucket.rules.for_batch(keys.len());
+        let (name, rules) = (&bucket.info.name, bucket.rules.of_owner(&bucket.info.owner.id.0));
+
+        let mut verdicts = Vec::with_capacity(keys.len());
+        for (key, version_id) in keys {
+            verdicts.push(self.judge(Subject::of_list(name, key, *version_id), None, true, &rules));
+            bucket.rules.pause().await;
+        }
+        verdicts
     }
 
     /// Runs `work` with the request's bucket if the caller may perform the operation on it. If OM answers

@@ -66,6 +66,19 @@ impl BucketRules {
         self.ownership.unwrap_or(Ownership::ObjectWriter)
     }
 
+    /// Returns the same rules for this many keys of one request. See [`Policy::for_batch`].
+    pub(super) fn for_batch(&self, keys: usize) -> Arc<Self> {
+        let policy = self.policy.as_ref().map(|policy| policy.for_batch(keys));
+        Arc::new(Self { policy, acl: self.acl.clone(), ..*self })
+    }
+
+    /// Lets other tasks run if the last keys of a batch took much work.
+    pub(super) async fn pause(&self) {
+        if self.policy.as_ref().is_some_and(Policy::take_pause) {
+            tokio::task::yield_now().await;
+        }
+    }
+
     /// Returns what the bucket blocks.
     pub(crate) fn block(&self) -> PublicAccessBlock {
         self.block.unwrap_or_default()

@@ -1,0 +1,70 @@
+//! Bounds the work of evaluating a policy.
+//!
+//! The work grows with the number of patterns, times the length of the request's texts, times the number of its keys.
+//! Each has a limit, but their product would be seconds. So work is counted in *steps*, each about as costly as looking
+//! at one byte. An evaluation that has no steps left is given up, and its request is denied. Steps are counted and not
+//! time, so that a request gets the same answer on a busy machine.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use super::statement::Match;
+use crate::action::Action;
+
+/// Maximum number of steps of one evaluation, which is about a millisecond. It is enough to search the longest key for
+/// as many patterns as a policy may have.
+const STEPS_MAX: usize = 512 << 10;
+/// Number of steps that each key adds to the limit of a [`Batch`].
+const STEPS_PER_KEY: usize = 64 << 10;
+
+/// Counts the steps of one evaluation.
+#[derive(Debug, Default)]
+pub(super) struct Work(Cell<usize>);
+
+impl Work {
+    pub(super) fn add(&self, steps: usize) {
+        self.0.set(self.0.get().saturating_add(steps));
+    }
+
+    /// Returns whether the limit is exceeded. From then on, the results of comparisons mean nothing.
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.0.get() > STEPS_MAX
+    }
+}
+
+/// What the evaluations for the keys of one request share.
+#[derive(Debug)]
+pub(super) struct Batch {
+    /// The results of the conditions that are the same for all keys, by the statement's position and the action.
+    pub(super) common: BTreeMap<(usize, Action), Match>,
+    /// Number of steps that are left.
+    left: usize,
+    /// Number of steps since the last pause.
+    unpaused: usize,
+}
+
+impl Batch {
+    pub(super) fn new(keys: usize) -> Self {
+        // The common conditions are evaluated once to allow and once to deny.
+        Self { common: BTreeMap::new(), left: 2 * STEPS_MAX + keys * STEPS_PER_KEY, unpaused: 0 }
+    }
+
+    /// Counts an evaluation. One that was given up ends the batch, because it may have left wrong results in `common`.
+    pub(super) fn add(&mut self, work: &Work) {
+        self.left = if work.is_exceeded() { 0 } else { self.left.saturating_sub(work.0.get()) };
+        self.unpaused += work.0.get();
+    }
+
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.left == 0
+    }
+
+    /// Returns whether much work was done since this last returned true.
+    pub(super) fn take_pause(&mut self) -> bool {
+        let is_due = self.unpaused >= STEPS_PER_KEY;
+        if is_due {
+            self.unpaused = 0;
+        }
+        is_due
+    }
+}

@@ -24,17 +24,16 @@ pub(crate) fn parse_iso_basic(text: &str) -> Option<i64> {
 }
 
 /// Parses a `Date` or `x-amz-date` header: ISO 8601 basic, any of the three forms of an
-/// HTTP date, or RFC 2822 in GMT.
+/// HTTP date, or RFC 2822.
 pub(crate) fn parse_header(text: &str) -> Option<i64> {
     if let Some(ms) = parse_iso_basic(text) {
         return Some(ms);
     }
-    // In RFC 2822, GMT can also be a number. Python's formatdate writes it so.
-    let text = match text.strip_suffix(" -0000").or_else(|| text.strip_suffix(" +0000")) {
-        Some(bare) => std::borrow::Cow::Owned(format!("{bare} GMT")),
-        None => std::borrow::Cow::Borrowed(text),
+    let Ok(time) = httpdate::parse_http_date(text) else {
+        // Python's formatdate and `date -R` write the zone as a number.
+        return Some(jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?.as_millisecond())
+            .filter(|ms| *ms >= 0);
     };
-    let time = httpdate::parse_http_date(&text).ok()?;
     let since_epoch = time.duration_since(std::time::UNIX_EPOCH).ok()?;
     i64::try_from(since_epoch.as_millis()).ok()
 }

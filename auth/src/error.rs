@@ -41,7 +41,7 @@ pub enum AuthError {
         /// The header.
         value: String,
     },
-    /// SigV2 in the `Authorization` header, or in the query if the settings forbid it.
+    /// The settings forbid SigV2.
     #[error("The authorization mechanism you have provided is not supported. Please use AWS4-HMAC-SHA256.")]
     SigV2Refused,
     /// The `Authorization` header has a wrong syntax or names another scope.
@@ -83,8 +83,8 @@ pub enum AuthError {
         /// The parameter.
         value: String,
     },
-    /// A sub-resource that SigV2 does not sign, so the holder of the URL could have added it.
-    #[error("The sub-resource {name} is not covered by a version 2 signature. Please use AWS4-HMAC-SHA256.")]
+    /// A parameter that SigV2 does not sign, so the holder of the URL could have added it.
+    #[error("The parameter {name} is not covered by a version 2 signature. Please use AWS4-HMAC-SHA256.")]
     QueryV2Uncovered {
         /// The sub-resource.
         name: String,

@@ -9,7 +9,7 @@
 //!                      ambiguous or not built, before any work              URI, compares in constant time
 //! ```
 //!
-//! * [`parse`](fn@parse) finds out how the request is signed: SigV4 in the header or the query, SigV2 in the
+//! * [`parse`](fn@parse) finds out how the request is signed: SigV4 or SigV2, in the header or the
 //!   query, or not at all. There is no default.
 //! * [`PresentedV4::verify`] and [`PresentedV2::verify`] compute the signature again. For SigV4 the caller
 //!   supplies the *signing key* for the access key, day, region and service. For SigV2 it supplies the HMAC

@@ -1,6 +1,6 @@
 //! The first phase of authentication: finds out how the request is signed.
 //!
-//! It has a SigV4 signature in the header or in the query, a SigV2 signature in the query, or none. A
+//! It has a SigV4 or SigV2 signature, in the header or in the query, or none. A
 //! request with two of them is refused. So are the ways that S3 has and we have not built (SigV4A,
 //! session tokens).
 //!
@@ -53,7 +53,7 @@ pub enum Presented {
     Anonymous(Payload),
     /// A SigV4 signature, in the header or the query.
     V4(PresentedV4),
-    /// A SigV2 signature in the query.
+    /// A SigV2 signature, in the header or the query.
     V2(PresentedV2),
 }
 
@@ -125,7 +125,9 @@ fn authorization_header(
         "AWS4-ECDSA-P256-SHA256" => {
             Err(AuthError::NotImplemented { what: "AWS4-ECDSA-P256-SHA256 (SigV4A)".to_owned() })
         }
-        "AWS" if rest.contains(':') => Err(AuthError::SigV2Refused),
+        "AWS" if rest.contains(':') => {
+            PresentedV2::from_header(parts, rest, now_ms, settings).map(Presented::V2)
+        }
         _ => Err(AuthError::UnsupportedAuthorization { value: clip(value) }),
     }
 }

@@ -18,6 +18,8 @@ pub struct Settings {
     /// Accept presigned SigV2 query URLs, which `aws s3 presign` and boto3 still
     /// make in us-east-1. On by default.
     pub sigv2_presign: bool,
+    /// Whether to accept Signature Version 2 in the `Authorization` header too. It needs `sigv2_presign`.
+    pub sigv2_header: bool,
     /// Maximum difference between the signing time and our clock, in milliseconds.
     pub max_skew_ms: u64,
 }
@@ -29,6 +31,7 @@ impl Default for Settings {
             region: "us-east-1".to_owned(),
             strict_region: false,
             sigv2_presign: true,
+            sigv2_header: true,
             max_skew_ms: MAX_SKEW_MS,
         }
     }

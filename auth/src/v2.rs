@@ -1,11 +1,11 @@
-//! Presigned URLs of SigV2: an HMAC-SHA1 of a string with method, expiry, `x-amz-*` headers and resource.
+//! SigV2: an HMAC-SHA1 of a string with method, date or expiry, `x-amz-*` headers and resource.
 //!
-//! Only URLs are accepted, because old clients still make them (`aws s3 presign`, boto3 in us-east-1), but no
-//! SigV2 in the `Authorization` header. Of the query, SigV2 signs only a fixed list of sub-resources. Other
-//! sub-resources are refused, because the holder of the URL could have added them.
+//! Old clients send it in the `Authorization` header (git-annex, NAS boxes) or make URLs with it (`aws s3 presign`,
+//! boto3 in us-east-1). Of the query, SigV2 signs only a fixed list of sub-resources. Other sub-resources are refused,
+//! because anybody who has seen the request could have added them.
 //!
-//! When clients presign a request, they move its `x-amz-*` headers into the query.
-//! These are signed like headers.
+//! When clients presign a request, they move its `x-amz-*` headers into the query. These are signed like headers.
+//! With a signature in the header, no client signs such parameters, so they are refused.
 //!
 //! Not here: the secret. The caller has [`PresentedV2::strings_to_sign`] signed
 //! by the service that stores it.
@@ -16,14 +16,13 @@ use http::header::{CONTENT_TYPE, HeaderName};
 use http::request::Parts;
 use std::collections::BTreeMap;
 
-use crate::canonical::write_values;
 use crate::error::{AuthError, Mismatch, clip};
 use crate::key::{SecretKey, same_signature, sign_v2};
 use crate::parse;
 use crate::payload::Payload;
 use crate::settings::Settings;
 use crate::uri;
-use crate::v4::ACCESS_KEY_BYTES_MAX;
+use crate::v4::{ACCESS_KEY_BYTES_MAX, header_date};
 use crate::verified::{Scheme, Signature, Verified};
 
 /// Query parameters that are part of the signed resource (S3 developer guide, "Signing and authenticating
@@ -67,7 +66,7 @@ const SIGNED_SUBRESOURCES: [&str; 35] = [
 ];
 
 /// Sub-resources that are newer than SigV2, so no client signs them with it.
-const UNCOVERED_SUBRESOURCES: [&str; 14] = [
+const UNCOVERED_SUBRESOURCES: [&str; 19] = [
     "attributes",
     "encryption",
     "intelligent-tiering",
@@ -82,14 +81,21 @@ const UNCOVERED_SUBRESOURCES: [&str; 14] = [
     "session",
     "abac",
     "annotation",
+    "append",
+    "metadataAnnotationTable",
+    "metadataInventoryTable",
+    "metadataJournalTable",
+    "Action",
 ];
 
-/// The SigV2 signature in a query, after all checks that need no secret.
+/// A SigV2 signature, after all checks that need no secret.
 #[derive(Debug, Clone)]
 pub struct PresentedV2 {
     access_key: String,
-    /// The text as sent, because the signature covers it.
-    expires: String,
+    /// The expiry or the date as sent, because the signature covers it.
+    time: String,
+    /// When the request was signed. Only a signature in the header tells it.
+    signed_ms: Option<u64>,
     /// Base64.
     signature: String,
     payload: Payload,
@@ -97,6 +103,39 @@ pub struct PresentedV2 {
 }
 
 impl PresentedV2 {
+    /// Parses what follows `AWS ` in the header: `access key:signature`.
+    pub(crate) fn from_header(
+        parts: &Parts,
+        credential: &str,
+        now_ms: i64,
+        settings: &Settings,
+    ) -> Result<Self, AuthError> {
+        if !settings.sigv2_header || !settings.sigv2_presign {
+            return Err(AuthError::SigV2Refused);
+        }
+        let (access_key, signature) = credential.trim().rsplit_once(':').unwrap_or_default();
+        if access_key.is_empty() || access_key.len() > ACCESS_KEY_BYTES_MAX {
+            return Err(AuthError::InvalidAccessKeyId { access_key: clip(access_key) });
+        }
+        let (date, signed_ms) = header_date(parts, now_ms, settings)?;
+
+        let query = parts.uri.query().unwrap_or("");
+        if let Some((name, _)) = uri::pairs(query).find(|(name, _)| stands_for_header(name)) {
+            return Err(AuthError::QueryV2Uncovered { name: clip(name) });
+        }
+        let payload = check_coverage(parts, query)?;
+
+        Ok(PresentedV2 {
+            access_key: access_key.to_owned(),
+            // `x-amz-date` is signed among the other headers, and `Date` does not count then.
+            time: if parts.headers.contains_key("x-amz-date") { String::new() } else { date },
+            signed_ms: u64::try_from(signed_ms).ok(),
+            signature: signature.to_owned(),
+            payload,
+            scheme: Scheme::HeaderV2,
+        })
+    }
+
     pub(crate) fn from_query(
         parts: &Parts,
         query: &str,
@@ -119,21 +158,15 @@ impl PresentedV2 {
         if now_ms >= expires_ms {
             return Err(AuthError::Expired { lifetime_s: None, expires_ms, now_ms });
         }
-        if let Some(name) = uri::pairs(query)
-            .map(|(name, _)| name)
-            .find(|name| UNCOVERED_SUBRESOURCES.iter().any(|uncovered| uri::is(name, uncovered)))
-        {
-            return Err(AuthError::QueryV2Uncovered { name: clip(name) });
-        }
-        if let Some((name, _)) = uri::pairs(query).find(|(name, value)| hides_subresource(name, value)) {
-            return Err(AuthError::QueryV2Uncovered { name: clip(name) });
-        }
-        // Every x-amz-* header is signed, including this one.
-        let payload = parse::payload_header(&parts.headers)?.unwrap_or(Payload::Unsigned);
-        if payload.has_signed_chunks() {
-            return Err(AuthError::StreamingUnsignedRequest);
-        }
-        Ok(PresentedV2 { access_key, expires, signature, payload, scheme: Scheme::QueryV2 })
+        let payload = check_coverage(parts, query)?;
+        Ok(PresentedV2 {
+            access_key,
+            time: expires,
+            signed_ms: None,
+            signature,
+            payload,
+            scheme: Scheme::QueryV2,
+        })
     }
 
     /// Checks the fields of a POST form. Its signature covers only the form's policy.
@@ -143,7 +176,8 @@ impl PresentedV2 {
         }
         Ok(PresentedV2 {
             access_key: access_key.to_owned(),
-            expires: String::new(),
+            time: String::new(),
+            signed_ms: None,
             signature: signature.to_owned(),
             payload: Payload::Unsigned,
             scheme: Scheme::FormV2,
@@ -178,7 +212,15 @@ impl PresentedV2 {
                 None => resource + "/",
             });
         }
-        resources.iter().map(|resource| self.string_to_sign(parts, resource)).collect()
+
+        // Clients in Go send `?acl=` and sign `?acl`. Both mean the same.
+        let query = parts.uri.query().unwrap_or("");
+        let mut endings = vec![subresources(query, true), subresources(query, false)];
+        endings.dedup();
+
+        let pairs =
+            endings.iter().flat_map(|ending| resources.iter().map(move |resource| (resource, ending)));
+        pairs.map(|(resource, ending)| self.string_to_sign(parts, resource, ending)).collect()
     }
 
     /// Compares the signature with the correct one for `string_to_sign`, which is
@@ -186,7 +228,7 @@ impl PresentedV2 {
     pub fn check(&self, string_to_sign: &str, right_signature: &[u8; 20]) -> Result<Verified, AuthError> {
         let computed = STANDARD.encode(right_signature);
         if same_signature(computed.as_bytes(), self.signature.as_bytes()) {
-            let signature = Signature { scheme: self.scheme, signed_ms: None };
+            let signature = Signature { scheme: self.scheme, signed_ms: self.signed_ms };
             return Ok(Verified::new(&self.access_key, signature, &self.payload, None));
         }
         Err(AuthError::SignatureDoesNotMatch(Box::new(Mismatch {
@@ -217,7 +259,7 @@ impl PresentedV2 {
         Err(refusal)
     }
 
-    fn string_to_sign(&self, parts: &Parts, resource: &str) -> String {
+    fn string_to_sign(&self, parts: &Parts, resource: &str, subresources: &[u8]) -> String {
         let query = parts.uri.query().unwrap_or("");
         let mut out = Vec::with_capacity(256);
         out.extend_from_slice(parts.method.as_str().as_bytes());
@@ -226,13 +268,40 @@ impl PresentedV2 {
             write_header_or_parameter(parts, query, &name, &mut out);
         }
         out.push(b'\n');
-        out.extend_from_slice(self.expires.as_bytes());
+        out.extend_from_slice(self.time.as_bytes());
         out.push(b'\n');
         write_amz_headers(parts, query, &mut out);
         out.extend_from_slice(resource.as_bytes());
-        write_subresources(query, &mut out);
+        out.extend_from_slice(subresources);
         String::from_utf8_lossy(&out).into_owned()
     }
+}
+
+/// Refuses sub-resources and payload modes that SigV2 cannot protect. Returns how the body is protected.
+fn check_coverage(parts: &Parts, query: &str) -> Result<Payload, AuthError> {
+    if let Some(name) = uri::pairs(query)
+        .map(|(name, _)| name)
+        .find(|name| UNCOVERED_SUBRESOURCES.iter().any(|uncovered| uri::is(name, uncovered)))
+    {
+        return Err(AuthError::QueryV2Uncovered { name: clip(name) });
+    }
+    if let Some((name, _)) = uri::pairs(query).find(|(name, value)| hides_subresource(name, value)) {
+        return Err(AuthError::QueryV2Uncovered { name: clip(name) });
+    }
+
+    // Every x-amz-* header is signed, including this one.
+    let payload = parse::payload_header(&parts.headers)?.unwrap_or(Payload::Unsigned);
+    if payload.has_signed_chunks() {
+        return Err(AuthError::StreamingUnsignedRequest);
+    }
+    Ok(payload)
+}
+
+/// Returns whether the gateway could take a query parameter with this raw name for a header.
+fn stands_for_header(name: &str) -> bool {
+    let name = uri::decode(name).to_ascii_lowercase();
+    ["x-amz-", "content-", "if-"].iter().any(|prefix| name.starts_with(prefix))
+        || ["cache-control", "expires", "range"].contains(&name.as_str())
 }
 
 /// Returns AWSAccessKeyId, Expires and Signature, decoded. Each must appear exactly once.
@@ -276,9 +345,10 @@ fn write_amz_headers(parts: &Parts, query: &str, out: &mut Vec<u8>) {
         }
     }
     for name in parts.headers.keys().filter(|name| name.as_str().starts_with("x-amz-")) {
-        let mut value = Vec::new();
-        write_values(&parts.headers, name.as_str(), &mut value);
-        lines.insert(name.as_str().to_owned(), value);
+        // Unlike SigV4, SigV2 keeps the blanks inside a value.
+        let values: Vec<&[u8]> =
+            parts.headers.get_all(name).iter().map(|value| value.as_bytes().trim_ascii()).collect();
+        lines.insert(name.as_str().to_owned(), values.join(&b','));
     }
     for (name, value) in lines {
         out.extend_from_slice(name.as_bytes());
@@ -302,12 +372,13 @@ fn hides_subresource(name: &str, value: &str) -> bool {
         })
 }
 
-/// Writes the signed sub-resources, sorted and with decoded values: `?acl&versionId=x`.
-fn write_subresources(query: &str, out: &mut Vec<u8>) {
+/// Returns the signed sub-resources, sorted and with decoded values: `?acl&versionId=x`.
+fn subresources(query: &str, keeps_empty_values: bool) -> Vec<u8> {
     let mut found: Vec<(&str, Option<Vec<u8>>)> = query
         .split('&')
         .filter_map(|pair| {
             let (name, value) = match pair.split_once('=') {
+                Some((name, "")) if !keeps_empty_values => (name, None),
                 Some((name, value)) => (name, Some(uri::decoded_value(value).collect())),
                 None => (pair, None),
             };
@@ -315,6 +386,8 @@ fn write_subresources(query: &str, out: &mut Vec<u8>) {
         })
         .collect();
     found.sort();
+
+    let mut out = Vec::new();
     for (position, (name, value)) in found.iter().enumerate() {
         out.push(if position == 0 { b'?' } else { b'&' });
         out.extend_from_slice(name.as_bytes());
@@ -323,6 +396,7 @@ fn write_subresources(query: &str, out: &mut Vec<u8>) {
             out.extend_from_slice(value);
         }
     }
+    out
 }
 
 #[cfg(test)]

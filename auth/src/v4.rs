@@ -106,15 +106,7 @@ impl PresentedV4 {
         let [credential, signed_headers, signature] = header_components(components)?;
         let credential = Credential::parse(credential, Place::Header, settings)?;
         let payload = parse::payload_header(&parts.headers)?.ok_or(AuthError::MissingContentSha256)?;
-        let (request_time, request_ms) = header_date(parts)?;
-        if request_ms.abs_diff(now_ms) > settings.max_skew_ms {
-            return Err(AuthError::RequestTimeTooSkewed {
-                request_time,
-                request_ms,
-                now_ms,
-                max_skew_ms: settings.max_skew_ms,
-            });
-        }
+        let (request_time, request_ms) = header_date(parts, now_ms, settings)?;
         let is_as_signed = date::parse_iso_basic(&request_time).is_some();
         let timestamp = if is_as_signed { request_time } else { date::iso_basic(request_ms) };
         credential.check_day(&timestamp, Place::Header)?;
@@ -406,16 +398,30 @@ fn three_components() -> AuthError {
 }
 
 /// Returns the date of a request that is signed in the header, as sent and in milliseconds.
-/// `x-amz-date` has priority over `date`.
-fn header_date(parts: &Parts) -> Result<(String, i64), AuthError> {
+/// `x-amz-date` has priority over `date`. Refuses a date that is too far from now.
+pub(crate) fn header_date(
+    parts: &Parts,
+    now_ms: i64,
+    settings: &Settings,
+) -> Result<(String, i64), AuthError> {
     let value = parts
         .headers
         .get("x-amz-date")
         .or_else(|| parts.headers.get("date"))
         .ok_or(AuthError::MissingDate)?;
     let text = value.to_str().map_err(|_| AuthError::MissingDate)?.trim();
-    let ms = date::parse_header(text).ok_or(AuthError::MissingDate)?;
-    Ok((text.to_owned(), ms))
+    let request_ms = date::parse_header(text).ok_or(AuthError::MissingDate)?;
+
+    let request_time = text.to_owned();
+    if request_ms.abs_diff(now_ms) > settings.max_skew_ms {
+        return Err(AuthError::RequestTimeTooSkewed {
+            request_time,
+            request_ms,
+            now_ms,
+            max_skew_ms: settings.max_skew_ms,
+        });
+    }
+    Ok((request_time, request_ms))
 }
 
 /// Returns the decoded parameters in [`QUERY_NAMES`]. Refuses repeated ones, because

@@ -14,6 +14,8 @@ pub enum Scheme {
     HeaderV4,
     /// SigV4 in the query: a presigned URL.
     QueryV4,
+    /// SigV2 in the `Authorization` header.
+    HeaderV2,
     /// SigV2 in the query: a presigned URL of an old client.
     QueryV2,
     /// SigV4 in the fields of a POST form.
@@ -69,7 +71,7 @@ impl Verified {
     /// Returns whether the request is a presigned URL.
     pub fn is_presigned(&self) -> bool {
         match self.signature.scheme {
-            Scheme::HeaderV4 | Scheme::FormV4 | Scheme::FormV2 => false,
+            Scheme::HeaderV4 | Scheme::HeaderV2 | Scheme::FormV4 | Scheme::FormV2 => false,
             Scheme::QueryV4 | Scheme::QueryV2 => true,
         }
     }

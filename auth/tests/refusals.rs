@@ -43,7 +43,7 @@ fn authorization_headers_of_every_bad_kind() {
         ("Basic YTpi".to_owned(), 400, "InvalidArgument", "Unsupported Authorization Type"),
         ("HAHAHA".to_owned(), 400, "InvalidArgument", "Unsupported"),
         ("AWS HAHAHA".to_owned(), 400, "InvalidArgument", "Unsupported"),
-        ("AWS AK:c2ln".to_owned(), 400, "InvalidRequest", "Please use AWS4-HMAC-SHA256"),
+        ("AWS AK:c2ln".to_owned(), 403, "SignatureDoesNotMatch", "does not match"),
         (replaced("AWS4-HMAC-SHA256", "AWS4-ECDSA-P256-SHA256"), 501, "NotImplemented", "SigV4A"),
         ("AWS4-HMAC-SHA256".to_owned(), 400, malformed, "three components"),
         (replaced(",Signature=", ",Sig="), 400, malformed, "three components"),

@@ -54,6 +54,10 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ("s3.strict_region", "refuse signatures for another region"),
     ("s3.sigv2_presign", "accept presigned URLs of Signature Version 2 (old aws cli and boto3 make them)"),
     (
+        "s3.sigv2_header",
+        "accept Signature Version 2 in the Authorization header too (git-annex, NAS boxes); needs s3.sigv2_presign",
+    ),
+    (
         "s3.new_buckets_open",
         "buckets created over S3 have ACLs and no block of public access, as on AWS before April 2023; older programs expect this",
     ),
@@ -379,6 +383,7 @@ pub(crate) struct S3 {
     pub region: String,
     pub strict_region: bool,
     pub sigv2_presign: bool,
+    pub sigv2_header: bool,
     pub new_buckets_open: bool,
     pub single_replica_classes: Vec<String>,
     pub customer_keys_without_tls: bool,
@@ -408,6 +413,7 @@ impl Default for S3 {
             region: "us-east-1".to_owned(),
             strict_region: false,
             sigv2_presign: true,
+            sigv2_header: true,
             new_buckets_open: false,
             single_replica_classes: vec!["REDUCED_REDUNDANCY".to_owned()],
             customer_keys_without_tls: false,

@@ -488,6 +488,7 @@ fn gateway_config(config: &Config, roles: &Roles) -> anyhow::Result<GatewayConfi
         region: s3.region.clone(),
         strict_region: s3.strict_region,
         sigv2_presign: s3.sigv2_presign,
+        sigv2_header: s3.sigv2_header,
         new_buckets_open: s3.new_buckets_open,
         single_replica_classes: config.single_replica_classes()?,
         customer_keys_without_tls: s3.customer_keys_without_tls,

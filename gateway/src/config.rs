@@ -24,6 +24,8 @@ pub struct GatewayConfig {
     /// Whether to accept presigned URLs with Signature Version 2. The aws cli and boto3 still make them in
     /// us-east-1.
     pub sigv2_presign: bool,
+    /// Whether to accept Signature Version 2 in the `Authorization` header too. It needs `sigv2_presign`.
+    pub sigv2_header: bool,
     /// Whether new buckets have neither ownership controls nor a block of public access, as on AWS before April
     /// 2023. Nothing is public until somebody shares it, but ACLs count. Older programs expect this.
     pub new_buckets_open: bool,
@@ -80,6 +82,7 @@ impl Default for GatewayConfig {
             region: "us-east-1".to_owned(),
             strict_region: false,
             sigv2_presign: true,
+            sigv2_header: true,
             new_buckets_open: false,
             single_replica_classes: vec![StorageClass::ReducedRedundancy],
             customer_keys_without_tls: false,

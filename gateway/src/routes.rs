@@ -638,6 +638,25 @@ mod tests {
     }
 
     #[test]
+    fn sigv2_signs_or_refuses_every_subresource() {
+        for name in ROUTES.iter().map(|route| route.subresource) {
+            let request = http::Request::get(format!("/b/k?{name}"))
+                .header("authorization", "AWS a:b")
+                .header("date", "Thu, 01 Jan 1970 00:00:00 GMT");
+            let (parts, ()) = request.body(()).unwrap().into_parts();
+            match auth::parse(&parts, 0, &auth::Settings::default()) {
+                Ok(auth::Presented::V2(presented)) => {
+                    assert!(
+                        presented.strings_to_sign(&parts, None).iter().all(|text| text.ends_with(name)),
+                        "{name}"
+                    );
+                }
+                other => assert!(matches!(other, Err(auth::AuthError::QueryV2Uncovered { .. })), "{name}"),
+            }
+        }
+    }
+
+    #[test]
     fn operations_have_the_names_of_awss_logs() {
         let name = |operation: &str| {
             ROUTES.iter().find(|route| route.operation.name == operation).unwrap().log_name()

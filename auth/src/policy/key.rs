@@ -380,13 +380,13 @@ impl Key {
             Fact::SourceAccount => Value::of_text(&source?.owner),
             Fact::Owner => Value::of_text(owner?),
             Fact::AuthType => Value::of_text(match conditions.signature?.scheme {
-                Scheme::HeaderV4 => "REST-HEADER",
+                Scheme::HeaderV4 | Scheme::HeaderV2 => "REST-HEADER",
                 Scheme::QueryV4 | Scheme::QueryV2 => "REST-QUERY-STRING",
                 Scheme::FormV4 | Scheme::FormV2 => "POST",
             }),
             Fact::SignatureVersion => Value::of_text(match conditions.signature?.scheme {
                 Scheme::HeaderV4 | Scheme::QueryV4 | Scheme::FormV4 => "AWS4-HMAC-SHA256",
-                Scheme::QueryV2 | Scheme::FormV2 => "AWS",
+                Scheme::HeaderV2 | Scheme::QueryV2 | Scheme::FormV2 => "AWS",
             }),
             Fact::SignatureAge => {
                 Value::Number(conditions.time_ms.saturating_sub(conditions.signature?.signed_ms?) as f64)

@@ -67,6 +67,7 @@ impl SigningKeys {
             region: config.region.clone(),
             strict_region: config.strict_region,
             sigv2_presign: config.sigv2_presign,
+            sigv2_header: config.sigv2_header,
             ..Settings::default()
         };
         let sts = Settings { service: "sts", sigv2_presign: false, ..settings.clone() };

@@ -106,10 +106,10 @@ impl Record {
         let head = self.head.as_ref();
         let signature = self.scheme.map(|scheme| match scheme {
             Scheme::HeaderV4 | Scheme::QueryV4 | Scheme::FormV4 => "SigV4",
-            Scheme::QueryV2 | Scheme::FormV2 => "SigV2",
+            Scheme::HeaderV2 | Scheme::QueryV2 | Scheme::FormV2 => "SigV2",
         });
         let authentication = self.scheme.and_then(|scheme| match scheme {
-            Scheme::HeaderV4 => Some("AuthHeader"),
+            Scheme::HeaderV4 | Scheme::HeaderV2 => Some("AuthHeader"),
             Scheme::QueryV4 | Scheme::QueryV2 => Some("QueryString"),
             Scheme::FormV4 | Scheme::FormV2 => None,
         });

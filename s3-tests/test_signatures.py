@@ -9,7 +9,7 @@ import pytest
 
 from harness.clients import WAYS_TO_PUT, body_of, client_of, fresh_name, refusal
 from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
-from harness.sigv4 import now
+from harness.sigv4 import EMPTY_SHA256, UNSIGNED, Signer, amz_date, http_chunks, now
 
 
 def signed_v2(host, method, resource, when=None, date_header="Date"):
@@ -61,3 +61,22 @@ def test_no_parameter_changes_what_sigv2_has_signed(raw, bucket):
 def test_a_setting_refuses_sigv2(make_server, setting):
     server = make_server({"s3": {setting: False}}).start()
     assert refusal(client_of(server, signature_version="s3").list_buckets) == (400, "InvalidRequest")
+
+
+@pytest.mark.parametrize("payload", [EMPTY_SHA256, UNSIGNED])
+def test_a_proxy_may_drop_a_signed_length_of_zero(raw, bucket, payload):
+    def status(method, added=(), body=b"", length="0"):
+        signer, path = Signer(), f"/{bucket}/k"
+        kept = [("host", raw.host), ("x-amz-content-sha256", payload), ("x-amz-date", amz_date(signer.when))]
+        signed = [("content-length", length), *kept]
+        names = [name for name, _ in signed]
+        authorization = (
+            f"AWS4-HMAC-SHA256 Credential={signer.access_key}/{signer.scope}, SignedHeaders={';'.join(names)}, "
+            f"Signature={signer.signature(method, path, signed, names, payload)}"
+        )
+        return raw.send(method, path, [*kept, *added, ("Authorization", authorization)], body).status
+
+    assert [status(method) for method in ("PUT", "GET", "HEAD", "DELETE")] == [200, 200, 200, 204]
+    assert status("PUT", length="5") == 403
+    assert status("PUT", [("Transfer-Encoding", "chunked")], http_chunks(b"hello")) in (400, 403)
+    assert status("GET") == 404

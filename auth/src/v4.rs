@@ -12,6 +12,7 @@
 
 use std::borrow::Cow;
 
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::request::Parts;
 use sha2::{Digest, Sha256};
 
@@ -223,6 +224,27 @@ impl PresentedV4 {
 
     /// Checks the signature. `parts` must be the same as for `parse`.
     pub fn verify(&self, parts: &Parts, key: &SigningKey) -> Result<Verified, AuthError> {
+        match self.verify_head(parts, key) {
+            Err(mismatch) if self.may_have_lost_empty_length(parts) => {
+                let mut restored = parts.clone();
+                restored.headers.insert(CONTENT_LENGTH, 0.into());
+                self.verify_head(&restored, key).map(Verified::with_lost_empty_length).map_err(|_| mismatch)
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Returns whether a proxy may have dropped a signed `Content-Length: 0`. The body must be empty: either the request
+    /// has none, or the signed digest is that of no bytes.
+    fn may_have_lost_empty_length(&self, parts: &Parts) -> bool {
+        let is_empty = !parts.headers.contains_key(TRANSFER_ENCODING)
+            || matches!(&self.payload, Payload::Signed(hash) if hash.matches(&Sha256::digest(b"").into()));
+        is_empty
+            && !parts.headers.contains_key(CONTENT_LENGTH)
+            && self.signed_headers.split(';').any(|name| name == "content-length")
+    }
+
+    fn verify_head(&self, parts: &Parts, key: &SigningKey) -> Result<Verified, AuthError> {
         let recoded = canonical_request(parts, &self.signed_headers, self.payload.text(), Form::Recoded);
         if !self.is_signed(&recoded, key) {
             // Some clients sign the bytes that they send, not AWS's form of them. See `canonical`.

@@ -41,6 +41,7 @@ pub struct Verified {
     payload: Payload,
     /// Checks the signatures of chunks. `None` if they are not signed.
     signer: Option<ChunkSigner>,
+    has_lost_empty_length: bool,
 }
 
 impl Verified {
@@ -50,7 +51,22 @@ impl Verified {
         payload: &Payload,
         signer: Option<ChunkSigner>,
     ) -> Self {
-        Verified { access_key: access_key.to_owned(), signature, payload: payload.clone(), signer }
+        Verified {
+            access_key: access_key.to_owned(),
+            signature,
+            payload: payload.clone(),
+            signer,
+            has_lost_empty_length: false,
+        }
+    }
+
+    pub(crate) fn with_lost_empty_length(self) -> Self {
+        Self { has_lost_empty_length: true, ..self }
+    }
+
+    /// Returns whether the client signed `Content-Length: 0` and the header did not arrive.
+    pub fn has_lost_empty_length(&self) -> bool {
+        self.has_lost_empty_length
     }
 
     /// Returns the access key whose secret signed the request.

@@ -72,6 +72,7 @@ pub(crate) fn check_length(context: &RequestContext) -> Result<(), S3Error> {
     let is_chunked = headers.contains_key("transfer-encoding");
     let length = context.header("content-length").map(|text| text.trim().parse::<u64>());
     match length {
+        None if context.user().is_ok_and(|user| user.verified.has_lost_empty_length()) => Ok(()),
         None if !is_chunked => Err(S3Error::missing_content_length()),
         Some(Ok(length)) if length > body_limit(context) => {
             Err(S3Error::entity_too_large(length, PUT_BYTES_MAX))

@@ -47,6 +47,22 @@ def lock_of(s3, bucket, key="k", **version):
     return tuple(head.get(name) for name in names)
 
 
+def test_a_retention_can_last_until_the_end_of_the_year_9999(s3, locked):
+    forever = datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.timezone.utc)
+    version = put(s3, locked, "k", b"", ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=forever)["VersionId"]
+    assert lock_of(s3, locked) == ("COMPLIANCE", forever, None)
+
+    longer = {"Mode": "COMPLIANCE", "RetainUntilDate": forever.replace(microsecond=999_000)}
+    s3.put_object_retention(Bucket=locked, Key="k", Retention=longer)
+    assert s3.get_object_retention(Bucket=locked, Key="k")["Retention"] == longer
+    assert refusal(s3.delete_object, Bucket=locked, Key="k", VersionId=version) == DENIED
+
+    last_day = forever.replace(hour=0, minute=0, second=0)
+    rules = [{"ID": "never", "Status": "Enabled", "Filter": {}, "Expiration": {"Date": last_day}}]
+    s3.put_bucket_lifecycle_configuration(Bucket=locked, LifecycleConfiguration={"Rules": rules})
+    assert s3.get_bucket_lifecycle_configuration(Bucket=locked)["Rules"] == rules
+
+
 @pytest.mark.parametrize("name", LOCKS)
 def test_nothing_deletes_a_locked_version(s3, locked, name):
     where = dict(Bucket=locked, Key="k")

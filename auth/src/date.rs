@@ -1,13 +1,33 @@
-//! Converts between the date formats of signed requests and milliseconds.
+//! Converts between the date formats of requests and milliseconds.
 //!
 //! SigV4 always signs the ISO 8601 basic form (`20130524T000000Z`), even if the client sends
 //! only an RFC 1123 `Date` header.
 //!
 //! Not here: which header counts (see `v4`).
 
-use jiff::Timestamp;
 use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
+use jiff::{SignedDuration, Timestamp};
+
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+
+/// Parses an ISO 8601 time with a zone into milliseconds since the epoch. Unlike [`Timestamp`], which ends a day
+/// earlier, it accepts 9999-12-31T23:59:59Z. People write that for "forever".
+pub fn parse_iso_time(text: &str) -> Option<i64> {
+    let pieces = Pieces::parse(text).ok()?;
+    let offset = SignedDuration::from_secs(pieces.to_numeric_offset()?.seconds().into());
+    let utc = pieces.date().to_datetime(pieces.time()?).checked_sub(offset).ok()?;
+    i64::try_from(utc.duration_since(EPOCH).as_millis()).ok()
+}
+
+/// Returns the date and time in UTC for milliseconds since the epoch, or None after the year 9999.
+pub fn utc_time(ms: i64) -> Option<DateTime> {
+    match Timestamp::from_millisecond(ms) {
+        Ok(time) => Some(Offset::UTC.to_datetime(time)),
+        Err(_) => EPOCH.checked_add(SignedDuration::from_millis(ms)).ok(),
+    }
+}
 
 /// Parses `YYYYMMDDTHHMMSSZ` into milliseconds since the epoch.
 pub(crate) fn parse_iso_basic(text: &str) -> Option<i64> {
@@ -50,9 +70,8 @@ pub(crate) fn iso_extended(ms: i64) -> String {
 
 /// Formats a time. One after the year 9999 becomes plain milliseconds, which only error bodies show.
 fn format(ms: i64, form: &str) -> String {
-    Timestamp::from_millisecond(ms)
-        .ok()
-        .and_then(|timestamp| jiff::fmt::strtime::format(form, timestamp).ok())
+    utc_time(ms)
+        .and_then(|time| jiff::fmt::strtime::format(form, time).ok())
         .unwrap_or_else(|| ms.to_string())
 }
 

@@ -60,6 +60,7 @@ pub use authorize::{Reason, Rules, Verdict, authorize, may_learn_absence};
 pub use chunk::{
     CHUNK_LINE_BYTES_MAX, ChunkDecoder, TRAILER_BYTES_MAX, TRAILER_LINE_BYTES_MAX, TRAILERS_MAX, Trailer,
 };
+pub use date::{parse_iso_time, utc_time};
 pub use error::{AuthError, Mismatch, PRESIGN_RANGE_STATUS};
 pub use explain::explain;
 pub use form::parse_form;

@@ -3,10 +3,6 @@
 use std::borrow::Cow;
 use std::net::IpAddr;
 
-use jiff::Timestamp;
-use jiff::civil::Date;
-use jiff::tz::TimeZone;
-
 use crate::date;
 
 /// A value of a condition key.
@@ -90,12 +86,8 @@ pub(super) fn parse_time(text: &str) -> Option<i64> {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return if text.len() == 4 { None } else { text.parse().ok() };
     }
-    if let Ok(time) = text.parse::<Timestamp>() {
-        return Some(time.as_second());
-    }
-    // A civil date also parses from a longer text with a time, whose time it would drop.
-    let date: Date = if text.len() == "2013-05-24".len() { text.parse().ok()? } else { return None };
-    Some(date.to_zoned(TimeZone::UTC).ok()?.timestamp().as_second())
+    let ms = date::parse_iso_time(text).or_else(|| date::parse_iso_time(&format!("{text}T00:00:00Z")))?;
+    Some(ms / 1000)
 }
 
 /// Parses `true` or `false`.
@@ -120,6 +112,8 @@ mod tests {
             ("2013-05-24", Some(1_369_353_600)),
             ("1369353600", Some(1_369_353_600)),
             ("2013-05-24T00:00:00", None),
+            ("9999-12-31T23:59:59Z", Some(253_402_300_799)),
+            ("9999-12-31T23:59:59-01:00", None),
             ("2013-13-24", None),
             ("2013", None),
             ("99999999999999999999", None),

@@ -88,8 +88,8 @@ fn days(element: &Element, action: &str) -> Result<u32, S3Error> {
 /// Reads a date, which must be a midnight.
 fn date(element: &Element) -> Result<UnixMs, S3Error> {
     let text = element.text.trim();
-    let time = text.parse::<jiff::Timestamp>().or_else(|_| format!("{text}T00:00:00Z").parse());
-    let ms = time.ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    let ms = auth::parse_iso_time(text).or_else(|| auth::parse_iso_time(&format!("{text}T00:00:00Z")));
+    let ms = ms.and_then(|ms| u64::try_from(ms).ok());
     match ms.ok_or_else(S3Error::malformed_xml)? {
         ms if ms % Day::REAL.ms() == 0 => Ok(ms),
         _ => Err(S3Error::invalid_argument("'Date' must be at midnight GMT", "Date", text)),

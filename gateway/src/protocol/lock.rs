@@ -7,7 +7,7 @@ use wire::clock::UnixMs;
 use wire::om::{ObjectLock, Retention, RetentionMode, RetentionPeriod};
 
 use crate::protocol::error::S3Error;
-use crate::protocol::response::set;
+use crate::protocol::response::{iso_date_ms, set};
 use crate::protocol::xml::{Element, XmlWriter};
 
 const MODE: &str = "x-amz-object-lock-mode";
@@ -34,14 +34,12 @@ pub(crate) const fn mode_name(mode: RetentionMode) -> &'static str {
 }
 
 fn date(text: &str) -> Option<UnixMs> {
-    let time: jiff::Timestamp = text.trim().parse().ok()?;
-    u64::try_from(time.as_millisecond()).ok()
+    u64::try_from(auth::parse_iso_time(text.trim())?).ok()
 }
 
 /// Returns a date to the millisecond, so that a client that waits for it finds the version free.
 pub(crate) fn date_text(ms: UnixMs) -> String {
-    let time = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    format!("{:.3}", time.unwrap_or(jiff::Timestamp::MAX))
+    iso_date_ms(ms)
 }
 
 fn hold(text: &str) -> Option<bool> {

@@ -61,13 +61,13 @@ impl Policy {
         let document: Value = serde_json::from_slice(&document).map_err(|_| malformed("Invalid JSON."))?;
         let expiration = document.get("expiration").and_then(Value::as_str);
         let expiration = expiration.ok_or_else(|| malformed("Policy missing expiration."))?;
-        let time = expiration.parse::<jiff::Timestamp>().ok();
+        let time = auth::parse_iso_time(expiration);
         let time = time.filter(|_| expiration.contains('T') && expiration.ends_with('Z'));
         let time = time.ok_or_else(|| malformed("Invalid 'expiration' value."))?;
         let conditions = document.get("conditions").and_then(Value::as_array);
         let conditions = conditions.ok_or_else(|| malformed("Policy missing conditions."))?;
         Ok(Self {
-            expires_ms: u64::try_from(time.as_millisecond()).unwrap_or(0),
+            expires_ms: u64::try_from(time).unwrap_or(0),
             conditions: conditions.iter().map(read_condition).collect::<Result<_, _>>()?,
         })
     }

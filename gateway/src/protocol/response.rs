@@ -192,8 +192,13 @@ pub(crate) fn http_date(ms: UnixMs) -> String {
 /// Formats a time for XML: `2026-01-02T03:04:05.000Z`. It is cut to whole seconds, as on AWS, because clients
 /// compare the time in a listing with the one that [`http_date`] gives in a header.
 pub(crate) fn iso_date(ms: UnixMs) -> String {
-    let timestamp = i64::try_from(ms / 1000).ok().and_then(|s| jiff::Timestamp::from_second(s).ok());
-    format!("{:.3}", timestamp.unwrap_or(jiff::Timestamp::MAX))
+    iso_date_ms(ms - ms % 1000)
+}
+
+/// Like [`iso_date`], but keeps the milliseconds.
+pub(crate) fn iso_date_ms(ms: UnixMs) -> String {
+    let time = i64::try_from(ms).ok().and_then(auth::utc_time);
+    format!("{:.3}Z", time.unwrap_or(jiff::civil::DateTime::MAX))
 }
 
 /// Builds the answer for an error. `resource` is the raw path.

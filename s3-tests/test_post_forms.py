@@ -1,6 +1,7 @@
 """Uploads by browsers: a form whose signature covers a policy."""
 
 import base64
+import hmac
 import json
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from harness.checksums import md5
 from harness.clients import body_of, client_of, keys_of
 from harness.raw import exchange, head_bytes
+from harness.server import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 
 BOUNDARY = "----x"
 
@@ -47,6 +49,28 @@ def test_a_form_made_by_boto3_uploads_a_file(server, raw, s3, bucket, version):
             answer.header("etag"),
         )
     assert s3.get_object_tagging(Bucket=bucket, Key="dir/a.txt")["TagSet"] == [{"Key": "a", "Value": "b c"}]
+
+
+def test_the_name_of_the_file_is_put_into_every_field(server, raw, s3, bucket):
+    disposition = ("Content-Disposition", 'attachment; filename="${filename}"')
+    fields = signed(server, bucket, "k", [disposition], [["starts-with", "$x-amz-meta-name", "a."]])
+    named = [*fields, ("x-amz-meta-name", "${filename}")]
+    assert post(raw, bucket, form(named)).status == 204
+    head = s3.head_object(Bucket=bucket, Key="k")
+    assert (head["ContentDisposition"], head["Metadata"]) == ('attachment; filename="a.txt"', {"name": "a.txt"})
+
+    assert post(raw, bucket, form(named, file_name="b.txt")).code == "AccessDenied"
+    repeated = [*named, ("x-ignore-me", "${filename}" * 500)]
+    assert post(raw, bucket, form(repeated, file_name="a." * 500)).code == "InvalidArgument"
+
+
+@pytest.mark.parametrize("year, comma", [(2999, ",\n"), (9999, "")])
+def test_a_policy_written_by_hand(raw, bucket, year, comma):
+    text = '{"expiration": "%d-12-31T23:59:59Z", "conditions": [{"bucket": "%s"}, {"key": "k"}%s]}'
+    policy = base64.b64encode((text % (year, bucket, comma)).encode())
+    signature = base64.b64encode(hmac.digest(ROOT_SECRET_KEY.encode(), policy, "sha1")).decode()
+    fields = [("key", "k"), ("AWSAccessKeyId", ROOT_ACCESS_KEY), ("policy", policy.decode()), ("signature", signature)]
+    assert post(raw, bucket, form(fields)).status == 204
 
 
 def test_the_form_chooses_the_answer(server, raw, bucket):

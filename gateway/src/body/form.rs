@@ -58,7 +58,7 @@ impl Form {
             let head = self.take_until(b"\r\n\r\n", &mut left).await?;
             let (name, file_name) = read_disposition(&head).ok_or_else(malformed)?;
             if name.eq_ignore_ascii_case("file") {
-                fields.set_file_name(file_name);
+                fields.set_file_name(file_name.as_deref())?;
                 return Ok(fields);
             }
             let value = self.take_until(&delimiter, &mut left).await?;

@@ -7,15 +7,17 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use wire::limits::KEY_NAME_BYTES_MAX;
 use wire::names::KeyName;
 
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::tags;
 use crate::protocol::xml::{self, ELEMENTS_MAX};
 
-/// What `${filename}` in a key stands for.
+/// The variable that stands for the name of the file, in any field.
 const FILE_NAME: &str = "${filename}";
+/// Maximum number of bytes that the name of the file adds to all fields together. Without it, a small form could repeat a
+/// long name a thousand times.
+const EXPANSION_BYTES_MAX: usize = 20 << 10;
 /// Fields that become headers with the same name, besides those that begin with `x-amz-`.
 const HEADERS: [&str; 7] = [
     "cache-control",
@@ -34,8 +36,8 @@ const SIGNATURE: [&str; 4] = ["x-amz-algorithm", "x-amz-credential", "x-amz-date
 pub(crate) struct Fields {
     /// Names in lower case, and values.
     named: Vec<(String, String)>,
-    /// The name of the file on the client's computer, without its folder.
-    file_name: Option<String>,
+    /// The fields that contained `${filename}`, as they were sent.
+    templates: Vec<(String, String)>,
 }
 
 impl Fields {
@@ -48,9 +50,26 @@ impl Fields {
         Ok(())
     }
 
-    /// Sets the name of the file, which may come with its folder.
-    pub(crate) fn set_file_name(&mut self, path: Option<String>) {
-        self.file_name = path.map(|path| path.rsplit(['/', '\\']).next().unwrap_or("").to_owned());
+    /// Replaces `${filename}` in all fields by the name of the file, without its folder.
+    pub(crate) fn set_file_name(&mut self, path: Option<&str>) -> Result<(), S3Error> {
+        let Some(file_name) = path.and_then(|path| path.rsplit(['/', '\\']).next()) else { return Ok(()) };
+
+        let mut added = 0;
+        for (name, value) in self.named.iter_mut().filter(|(_, value)| value.contains(FILE_NAME)) {
+            added += value.matches(FILE_NAME).count() * file_name.len();
+            if added > EXPANSION_BYTES_MAX {
+                let message = "The fields of the form are too long with the name of the file in them.";
+                return Err(S3Error::invalid_argument(message, name, ""));
+            }
+            let expanded = value.replace(FILE_NAME, file_name);
+            self.templates.push((name.clone(), std::mem::replace(value, expanded)));
+        }
+        Ok(())
+    }
+
+    /// Returns a field as it was sent, if the name of the file was put into it. `name` is in lower case.
+    pub(crate) fn template(&self, name: &str) -> Option<&str> {
+        self.templates.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
     /// Returns the value of a field, whatever the case of its name.
@@ -65,23 +84,15 @@ impl Fields {
 
     /// Returns the name of the new object.
     pub(crate) fn key(&self) -> Result<KeyName, S3Error> {
-        Ok(KeyName::new(&self.key_text()?)?)
+        Ok(KeyName::new(self.key_text()?)?)
     }
 
-    /// Returns the field `key` with the name of the file in its place.
-    pub(crate) fn key_text(&self) -> Result<String, S3Error> {
-        let key = self.get("key").filter(|key| !key.is_empty()).ok_or_else(|| {
+    /// Returns the field `key`, which every form needs.
+    pub(crate) fn key_text(&self) -> Result<&str, S3Error> {
+        self.get("key").filter(|key| !key.is_empty()).ok_or_else(|| {
             let message = "Bucket POST must contain a field named 'key'.  If it is specified, please check the order of the fields.";
             S3Error::invalid_argument(message, "key", "")
-        })?;
-        let name = self.file_name.as_deref();
-        // Each alone is too long already. Together they could take much memory.
-        if let Some(long) =
-            [Some(key), name].into_iter().flatten().find(|text| text.len() > KEY_NAME_BYTES_MAX)
-        {
-            KeyName::new(long)?;
-        }
-        Ok(name.map_or_else(|| key.to_owned(), |name| key.replace(FILE_NAME, name)))
+        })
     }
 
     /// Returns the headers that a PutObject request with the same meaning has.
@@ -207,7 +218,7 @@ mod tests {
         ] {
             fields.add(name, value.to_owned()).unwrap();
         }
-        fields.set_file_name(Some(r"C:\users\me\a.txt".to_owned()));
+        fields.set_file_name(Some(r"C:\users\me\a.txt")).unwrap();
         assert_eq!(fields.key().unwrap().as_str(), "dir/a.txt");
         let headers = fields.headers().unwrap();
         let shown: Vec<_> =

@@ -58,7 +58,8 @@ impl Policy {
     /// Parses the base64 text of a policy.
     pub(crate) fn parse(text: &str) -> Result<Self, S3Error> {
         let document = STANDARD.decode(text.trim()).map_err(|_| malformed("Invalid base64."))?;
-        let document: Value = serde_json::from_slice(&document).map_err(|_| malformed("Invalid JSON."))?;
+        let document: Value =
+            serde_json::from_slice(&to_strict_json(&document)).map_err(|_| malformed("Invalid JSON."))?;
         let expiration = document.get("expiration").and_then(Value::as_str);
         let expiration = expiration.ok_or_else(|| malformed("Policy missing expiration."))?;
         let time = auth::parse_iso_time(expiration);
@@ -85,7 +86,7 @@ impl Policy {
         let key = fields.key_text()?;
         let value_of = |field: &str| match field {
             "bucket" => bucket,
-            "key" => key.as_str(),
+            "key" => key,
             _ => fields.get(field).unwrap_or(""),
         };
         let mut sizes: Option<SizeRange> = None;
@@ -93,7 +94,11 @@ impl Policy {
             let failed = |shown: &str| refused(&format!("Policy Condition failed: {shown}"));
             match condition {
                 Condition::Field { field, operator, value, shown } => {
-                    if !operator.holds(field, value_of(field), value) {
+                    // As on AWS, conditions are about the values with the name of the file in them. For a field that only
+                    // describes the object, the signer may also allow the very text with the variable.
+                    let describes = field == "content-disposition" || field.starts_with("x-amz-meta-");
+                    let is_signed_template = describes && fields.template(field) == Some(value);
+                    if !is_signed_template && !operator.holds(field, value_of(field), value) {
                         return Err(failed(shown));
                     }
                 }
@@ -132,6 +137,34 @@ impl Operator {
             Self::StartsWith => given.starts_with(wanted),
         }
     }
+}
+
+/// Rewrites what AWS's guide allows in a policy beyond JSON: a comma after the last item, and the escapes `\$` and `\v`.
+fn to_strict_json(document: &[u8]) -> Vec<u8> {
+    let mut json = Vec::with_capacity(document.len());
+    let mut is_in_string = false;
+    let mut bytes = document.iter();
+    while let Some(&byte) = bytes.next() {
+        match byte {
+            b'\\' if is_in_string => match bytes.next() {
+                Some(b'$') => json.push(b'$'),
+                Some(b'v') => json.extend_from_slice(br"\u000b"),
+                other => json.extend([&byte].into_iter().chain(other)),
+            },
+            b',' if !is_in_string => {
+                let is_last = matches!(bytes.as_slice().trim_ascii_start(), [b']' | b'}', ..]);
+                let follows_item = !matches!(json.trim_ascii_end(), [.., b'[' | b'{']);
+                if !(is_last && follows_item) {
+                    json.push(byte);
+                }
+            }
+            _ => {
+                is_in_string ^= byte == b'"';
+                json.push(byte);
+            }
+        }
+    }
+    json
 }
 
 /// Reads `{"field": "value"}` or `["operator", "$field", "value"]`.
@@ -224,7 +257,7 @@ mod tests {
         for (name, value) in fields {
             form.add(name, (*value).to_owned()).unwrap();
         }
-        form.set_file_name(Some("a.txt".to_owned()));
+        form.set_file_name(Some("a.txt")).unwrap();
         let policy = Policy::parse(&STANDARD.encode(policy));
         let checked = policy.and_then(|policy| policy.check(&form, "b", NOW_MS));
         checked.map_err(|refusal| format!("{} {}", refusal.status.as_u16(), refusal.message))
@@ -294,5 +327,14 @@ mod tests {
             assert!(with(malformed).starts_with("400 Invalid Policy: "), "{malformed}");
         }
         assert_eq!(Policy::parse("%").unwrap_err().code, "InvalidPolicyDocument");
+    }
+
+    #[test]
+    fn a_policy_may_be_written_as_in_the_guide_of_aws() {
+        let conditions = r#"{"bucket": "b",}, ["eq", "$key", "\$\",]\\"] , "#;
+        assert_eq!(check(conditions, &[("key", r#"$",]\"#)]), Ok(None));
+        for malformed in [",", r#"{"bucket": "b"},,"#] {
+            assert!(check(malformed, &[("key", "k")]).unwrap_err().starts_with("400"), "{malformed}");
+        }
     }
 }

@@ -154,12 +154,22 @@ def test_a_part_with_a_wrong_checksum_is_no_part(raw, s3, bucket):
     assert "Parts" not in s3.list_parts(Bucket=bucket, Key="k", UploadId=upload)
 
 
+@pytest.mark.parametrize(
+    "algorithm, kind, code",
+    [("SHA256", "COMPOSITE", "InvalidRequest"), ("CRC32", "COMPOSITE", "InvalidRequest"), ("CRC32", "FULL_OBJECT", None)],
+)
+def test_a_composite_checksum_needs_one_with_each_part(raw, s3, bucket, algorithm, kind, code):
+    target = f"/{bucket}/k?partNumber=1&uploadId={start(s3, bucket, algorithm, kind)}"
+    assert raw.request("PUT", target, [], BODY).code == code
+    assert raw.request("PUT", target, [("x-amz-sdk-checksum-algorithm", algorithm)], BODY).code == code
+
+
 def test_complete_holds_each_parts_checksum_against_the_stored_one(s3, bucket):
     upload = start(s3, bucket, "CRC32")
     parts = send_parts(s3, bucket, upload, "CRC32", [b"only"])
     parts[0]["ChecksumCRC32"] = checksum("CRC32", b"other")
     finish = dict(Bucket=bucket, Key="k", UploadId=upload, MultipartUpload={"Parts": parts})
-    assert refusal(s3.complete_multipart_upload, **finish)[0] == 400
+    assert refusal(s3.complete_multipart_upload, **finish) == (400, "InvalidPart")
     assert refusal(s3.head_object, Bucket=bucket, Key="k")[0] == 404
 
 

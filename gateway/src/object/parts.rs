@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use http::header::ETAG;
-use wire::checksum::{Checksum, ChecksumAlgorithm, Etag};
+use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::ids::WriteId;
 use wire::limits::PUT_BYTES_MAX;
 use wire::om::{CommitPart, GetUpload, UploadInfo};
@@ -19,7 +19,7 @@ use crate::body::store::{self, StoredBody};
 use crate::object::copy::{CopySource, open_source, read_source, set_source_version};
 use crate::object::encryption::open_upload;
 use crate::object::get::open_stream;
-use crate::protocol::checksum::{self, Claims};
+use crate::protocol::checksum::{self, ClaimedValue, Claims};
 use crate::protocol::encryption::show as show_encryption;
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{part_number, upload_id};
@@ -35,7 +35,7 @@ pub(crate) async fn upload_part(context: &Arc<RequestContext>, source: Source) -
     let claims = Claims::of(context.headers())?;
     let upload = get_upload(context, upload_id).await?;
     let asked = upload.checksum.map(|(algorithm, _)| algorithm);
-    check_algorithm(&claims, asked)?;
+    check_algorithm(context, &claims, &upload)?;
     let data_key = open_upload(context, upload.encryption.as_ref()).await?;
 
     let body =
@@ -140,15 +140,23 @@ pub(crate) async fn get_upload(context: &RequestContext, upload: WriteId) -> Res
 }
 
 /// Refuses a part whose checksum uses another algorithm than its upload was created with.
-fn check_algorithm(claims: &Claims, asked: Option<ChecksumAlgorithm>) -> Result<(), S3Error> {
-    match (&claims.checksum, asked) {
-        (Some((given, _)), Some(asked)) if *given != asked => Err(S3Error::invalid_request(format!(
-            "Checksum Type mismatch occurred, expected checksum Type: {}, actual checksum Type: {}",
-            asked.name().to_lowercase(),
-            given.name().to_lowercase()
-        ))),
-        _ => Ok(()),
-    }
+/// If the object's checksum is composite, also refuses a part without a checksum, as AWS does.
+fn check_algorithm(context: &RequestContext, claims: &Claims, upload: &UploadInfo) -> Result<(), S3Error> {
+    let Some((asked, kind)) = upload.checksum else { return Ok(()) };
+    // SDKs move the checksum of a presigned part into its URL.
+    let is_in_query =
+        || context.query.iter().any(|parameter| parameter.name.eq_ignore_ascii_case(asked.header()));
+    let given = match &claims.checksum {
+        Some((given, _)) if *given != asked => given.name(),
+        None | Some((_, ClaimedValue::Named)) if kind == ChecksumKind::Composite && !is_in_query() => "null",
+        _ => return Ok(()),
+    };
+
+    Err(S3Error::invalid_request(format!(
+        "Checksum Type mismatch occurred, expected checksum Type: {}, actual checksum Type: {}",
+        asked.name().to_lowercase(),
+        given.to_lowercase()
+    )))
 }
 
 /// Adds the part to its upload, in a separate task. Returns the part's checksums and the algorithm that the

@@ -345,7 +345,7 @@ impl From<Rejection> for S3Error {
             // The client's `ETag` is added by the handler, which alone knows it.
             Rejection::InvalidPart { part, .. } => Self::bad_request(
                 "InvalidPart",
-                "One or more of the specified parts could not be found. The part may not have been uploaded, or the specified entity tag may not match the part's entity tag. All parts uploaded are kept.",
+                "One or more of the specified parts could not be found. The part may not have been uploaded, or the specified entity tag may not match the part's entity tag, or the specified checksum its checksum. All parts uploaded are kept.",
             )
             .with("PartNumber", part.to_string()),
             Rejection::InvalidPartOrder => Self::bad_request(

@@ -274,12 +274,10 @@ fn choose<'a>(
     if named.etag != Some(row.etag) {
         return Err(Rejection::InvalidPart { part, actual: Some(row.etag) }.into());
     }
-    if let Some(checksum) = &named.checksum {
-        let stored = value_of(&row.checksums, checksum.algorithm);
-        if stored != Some(checksum.value.as_slice()) {
-            let computed = stored.map(|stored| STANDARD.encode(stored)).unwrap_or_default();
-            return Err(Rejection::ChecksumMismatch { algorithm: checksum.algorithm, computed }.into());
-        }
+    if let Some(checksum) = &named.checksum
+        && value_of(&row.checksums, checksum.algorithm) != Some(checksum.value.as_slice())
+    {
+        return Err(Rejection::InvalidPart { part, actual: Some(row.etag) }.into());
     }
     wanted.next();
     Ok(Some((part, row)))

@@ -121,7 +121,7 @@ fn read_configuration(body: &[u8]) -> Result<Element, S3Error> {
                 let what = format!("{} in CreateBucketConfiguration", element.name);
                 return Err(S3Error::not_implemented(&what));
             }
-            _ => return Err(S3Error::malformed_xml()),
+            _ => return Err(element.unexpected()),
         }
     }
     Ok(root)

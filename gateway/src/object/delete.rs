@@ -131,11 +131,13 @@ pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) 
     let quiet = match root.child_text("Quiet").map(str::trim) {
         None | Some("" | "false") => false,
         Some("true") => true,
-        Some(_) => return Err(S3Error::malformed_xml()),
+        Some(_) => return Err(S3Error::malformed_xml("Quiet must be true or false")),
     };
     let wanted = root.children_named("Object").map(wanted).collect::<Result<Vec<_>, S3Error>>()?;
     if wanted.is_empty() || wanted.len() > DELETE_KEYS_MAX {
-        return Err(S3Error::malformed_xml());
+        return Err(S3Error::malformed_xml(format!(
+            "Delete must contain 1 to {DELETE_KEYS_MAX} Object elements"
+        )));
     }
 
     let bucket = context.fresh_bucket().await?;
@@ -279,7 +281,7 @@ fn wanted(element: &Element) -> Result<Wanted, S3Error> {
     let key = element
         .child_text("Key")
         .filter(|key| !key.is_empty())
-        .ok_or_else(S3Error::malformed_xml)?
+        .ok_or_else(|| element.needs("a Key that is not empty"))?
         .to_owned();
     let version = element.child_text("VersionId").map(str::to_owned);
     let condition = match element.child_text("ETag") {

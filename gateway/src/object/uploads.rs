@@ -368,7 +368,7 @@ fn completed_parts(body: &[u8]) -> Result<Vec<CompletedPart>, S3Error> {
     let root = read_parts(body)?;
     let parts = root.children_named("Part").map(completed_part).collect::<Result<Vec<_>, S3Error>>()?;
     if parts.is_empty() || parts.len() > PARTS_MAX as usize || parts.len() != root.children.len() {
-        return Err(S3Error::malformed_xml());
+        return Err(root.needs(&format!("1 to {PARTS_MAX} Part elements and nothing else")));
     }
     if !parts.is_sorted_by(|before, after| before.part < after.part) {
         return Err(Rejection::InvalidPartOrder.into());
@@ -377,8 +377,9 @@ fn completed_parts(body: &[u8]) -> Result<Vec<CompletedPart>, S3Error> {
 }
 
 fn completed_part(element: &Element) -> Result<CompletedPart, S3Error> {
-    let part = part_number(element.child_text("PartNumber").ok_or_else(S3Error::malformed_xml)?.trim())?;
-    let etag = element.child_text("ETag").ok_or_else(S3Error::malformed_xml)?;
+    let part =
+        part_number(element.child_text("PartNumber").ok_or_else(|| element.needs("PartNumber"))?.trim())?;
+    let etag = element.child_text("ETag").ok_or_else(|| element.needs("ETag"))?;
     let mut checksum = None;
     for algorithm in ChecksumAlgorithm::ALL {
         let Some(text) = element.child_text(checksum::element(algorithm)) else { continue };
@@ -389,7 +390,7 @@ fn completed_part(element: &Element) -> Result<CompletedPart, S3Error> {
             ))
         })?;
         if checksum.replace(parsed).is_some() {
-            return Err(S3Error::malformed_xml());
+            return Err(element.needs("at most one checksum"));
         }
     }
     Ok(CompletedPart { part, etag: Etag::parse(etag), checksum })

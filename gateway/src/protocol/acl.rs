@@ -216,12 +216,13 @@ pub(crate) fn no_such_user(name: &UserName, argument: &str) -> S3Error {
 
 /// Reads an AccessControlPolicy. Returns the owner that it names and the grants.
 pub(crate) fn read(body: &[u8]) -> Result<(UserId, Draft), S3Error> {
-    let malformed = || S3Error { code: "MalformedACLError", ..S3Error::malformed_xml() };
-    let root = xml::read(body, ROOT, ELEMENTS_MAX).map_err(|_| malformed())?;
-    let owner = root.child("Owner").and_then(|owner| owner.child_text("ID")).ok_or_else(malformed)?;
-    let list = root.child("AccessControlList").ok_or_else(malformed)?;
+    let malformed = |refusal| S3Error { code: "MalformedACLError", ..refusal };
+    let root = xml::read(body, ROOT, ELEMENTS_MAX).map_err(malformed)?;
+    let owner = root.child("Owner").and_then(|owner| owner.child_text("ID"));
+    let owner = owner.ok_or_else(|| malformed(root.needs("an Owner with an ID")))?;
+    let list = root.child("AccessControlList").ok_or_else(|| malformed(root.needs("AccessControlList")))?;
     let grants = read_grants(list).map_err(|refusal| match refusal.code {
-        "MalformedXML" => malformed(),
+        "MalformedXML" => malformed(refusal),
         _ => refusal,
     })?;
     Ok((UserId(owner.trim().to_owned()), Draft::Grants(grants)))
@@ -233,9 +234,17 @@ pub(crate) fn read_grants(list: &Element) -> Result<Vec<(Named, Permission)>, S3
     let mut grants = Vec::with_capacity(list.children.len());
     for grant in &list.children {
         let permission = grant.child_text("Permission").and_then(|name| permission(name.trim()));
-        let permission = permission.filter(|_| grant.name == "Grant").ok_or_else(S3Error::malformed_xml)?;
-        let grantee = grant.child("Grantee").ok_or_else(S3Error::malformed_xml)?;
-        grants.push((read_grantee(grantee)?.ok_or_else(S3Error::malformed_xml)?, permission));
+        let permission = permission.filter(|_| grant.name == "Grant").ok_or_else(|| {
+            S3Error::malformed_xml(
+                "each Grant needs a Permission: READ, WRITE, READ_ACP, WRITE_ACP or FULL_CONTROL",
+            )
+        })?;
+        let grantee = grant.child("Grantee").ok_or_else(|| grant.needs("Grantee"))?;
+        grants.push((
+            read_grantee(grantee)?
+                .ok_or_else(|| grantee.needs("the ID, URI or EmailAddress that its xsi:type names"))?,
+            permission,
+        ));
     }
     Ok(grants)
 }

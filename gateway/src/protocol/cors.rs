@@ -42,7 +42,7 @@ pub(crate) struct Question {
 pub(crate) fn read(root: &Element) -> Result<Vec<Rule>, S3Error> {
     let rules = root.children_named("CORSRule").map(read_rule).collect::<Result<Vec<_>, _>>()?;
     if rules.is_empty() || rules.len() > RULES_MAX || rules.len() != root.children.len() {
-        return Err(S3Error::malformed_xml());
+        return Err(root.needs(&format!("1 to {RULES_MAX} CORSRule elements and nothing else")));
     }
     Ok(rules)
 }
@@ -58,13 +58,13 @@ fn read_rule(element: &Element) -> Result<Rule, S3Error> {
             "AllowedOrigin" => rule.origins.push(text),
             "ExposeHeader" => rule.expose.push(text),
             "MaxAgeSeconds" => {
-                rule.max_age_s = Some(text.trim().parse().map_err(|_| S3Error::malformed_xml())?);
+                rule.max_age_s = Some(text.trim().parse().map_err(|_| child.needs("a number of seconds"))?);
             }
-            _ => return Err(S3Error::malformed_xml()),
+            _ => return Err(child.unexpected()),
         }
     }
     if rule.methods.is_empty() || rule.origins.is_empty() {
-        return Err(S3Error::malformed_xml());
+        return Err(element.needs("AllowedMethod and AllowedOrigin"));
     }
     if let Some(method) = rule.methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
         let method = clip(method);

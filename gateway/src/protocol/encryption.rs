@@ -162,18 +162,20 @@ impl Wish {
 
     /// Reads a bucket's default. AWS allows only one rule.
     pub(crate) fn of_document(root: &Element) -> Result<Self, S3Error> {
-        let [rule] = &root.children[..] else { return Err(S3Error::malformed_xml()) };
+        let [rule] = &root.children[..] else { return Err(root.needs("one Rule")) };
         let known = ["ApplyServerSideEncryptionByDefault", "BucketKeyEnabled"];
         if rule.children.iter().any(|child| child.name == "BlockedEncryptionTypes") {
             return Err(S3Error::not_implemented("BlockedEncryptionTypes"));
         }
         if rule.name != "Rule" || !rule.children.iter().all(|child| known.contains(&child.name.as_str())) {
-            return Err(S3Error::malformed_xml());
+            return Err(
+                root.needs("a Rule with only ApplyServerSideEncryptionByDefault and BucketKeyEnabled")
+            );
         }
         let has_bucket_key = match rule.child_text("BucketKeyEnabled").map(str::trim) {
             None | Some("false") => false,
             Some("true") => true,
-            Some(_) => return Err(S3Error::malformed_xml()),
+            Some(_) => return Err(S3Error::malformed_xml("BucketKeyEnabled must be true or false")),
         };
         let Some(default) = rule.child("ApplyServerSideEncryptionByDefault") else {
             return Ok(Self::Cluster);
@@ -186,7 +188,9 @@ impl Wish {
                 .all(|child| known.contains(&child.name.as_str()) && count(&child.name) == 1)
         };
         if !is_alone(rule, &known) || !is_alone(default, &["SSEAlgorithm", "KMSMasterKeyID"]) {
-            return Err(S3Error::malformed_xml());
+            return Err(
+                rule.needs("each element only once, and only SSEAlgorithm and KMSMasterKeyID in its default")
+            );
         }
         let key = default.child_text("KMSMasterKeyID").map(str::trim).filter(|key| !key.is_empty());
         match (default.child_text("SSEAlgorithm").map(str::trim), key) {
@@ -197,7 +201,7 @@ impl Wish {
                 Err(S3Error::invalid_argument(message, "ApplyServerSideEncryptionByDefault", ""))
             }
             (Some("aws:kms:dsse"), _) => Err(S3Error::not_implemented("this method of encryption")),
-            _ => Err(S3Error::malformed_xml()),
+            _ => Err(S3Error::malformed_xml("SSEAlgorithm must be AES256 or aws:kms")),
         }
     }
 

@@ -115,12 +115,11 @@ impl S3Error {
             .with("BucketName", clip(name))
     }
 
-    /// 400 MalformedXML.
-    pub(crate) fn malformed_xml() -> Self {
-        Self::bad_request(
-            "MalformedXML",
-            "The XML you provided was not well-formed or did not validate against our published schema",
-        )
+    /// 400 MalformedXML. `reason` names the element and says what is wrong with it.
+    pub(crate) fn malformed_xml(reason: impl AsRef<str>) -> Self {
+        let message =
+            "The XML you provided was not well-formed or did not validate against our published schema";
+        Self::bad_request("MalformedXML", format!("{message}: {}", clip(reason.as_ref())))
     }
 
     /// 501 NotImplemented, with the name of the missing feature.

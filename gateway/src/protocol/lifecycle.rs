@@ -16,7 +16,7 @@ use wire::lifecycle::{
 };
 use wire::om::StorageClass;
 
-use crate::protocol::error::S3Error;
+use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response::{http_date, iso_date};
 use crate::protocol::tags;
 use crate::protocol::xml::{self, ELEMENTS_PER_ENTRY_MAX, Element, XmlWriter};
@@ -37,15 +37,14 @@ fn only<'a>(element: &'a Element, name: &'static str) -> Result<Option<&'a Eleme
     let mut found = element.children_named(name);
     match (found.next(), found.next()) {
         (found, None) => Ok(found),
-        _ => Err(S3Error::malformed_xml()),
+        _ => Err(element.needs(&format!("at most one {name}"))),
     }
 }
 
 /// Refuses text where elements belong, and elements where text belongs. Without this, a filter that is not understood would
 /// name the whole bucket.
 fn check_shape(element: &Element) -> Result<(), S3Error> {
-    const PARENTS: [&str; 10] = [
-        "LifecycleConfiguration",
+    const PARENTS: [&str; 9] = [
         "Rule",
         "Filter",
         "And",
@@ -56,21 +55,23 @@ fn check_shape(element: &Element) -> Result<(), S3Error> {
         "Transition",
         "NoncurrentVersionTransition",
     ];
-    let is_right = match PARENTS.contains(&element.name.as_str()) {
-        true => element.text.trim().is_empty(),
-        false => element.children.is_empty(),
-    };
-    if is_right { element.children.iter().try_for_each(check_shape) } else { Err(S3Error::malformed_xml()) }
+    match PARENTS.contains(&element.name.as_str()) {
+        true if !element.text.trim().is_empty() => Err(element.needs("elements and no text")),
+        true => element.children.iter().try_for_each(check_shape),
+        false => check_children(element, &[]),
+    }
 }
 
 /// Refuses an element with children that are not in this list.
 fn check_children(element: &Element, known: &[&str]) -> Result<(), S3Error> {
-    let is_known = |child: &Element| known.contains(&child.name.as_str());
-    if element.children.iter().all(is_known) { Ok(()) } else { Err(S3Error::malformed_xml()) }
+    match element.children.iter().find(|child| !known.contains(&child.name.as_str())) {
+        Some(child) => Err(S3Error::malformed_xml(format!("{} cannot contain {}", element.name, child.name))),
+        None => Ok(()),
+    }
 }
 
 fn number<T: std::str::FromStr>(element: &Element) -> Result<T, S3Error> {
-    element.text.trim().parse().map_err(|_| S3Error::malformed_xml())
+    element.text.trim().parse().map_err(|_| element.needs("a whole number in its range"))
 }
 
 /// Reads a number of days. Only transitions may happen after 0 days.
@@ -90,7 +91,7 @@ fn date(element: &Element) -> Result<UnixMs, S3Error> {
     let text = element.text.trim();
     let ms = auth::parse_iso_time(text).or_else(|| auth::parse_iso_time(&format!("{text}T00:00:00Z")));
     let ms = ms.and_then(|ms| u64::try_from(ms).ok());
-    match ms.ok_or_else(S3Error::malformed_xml)? {
+    match ms.ok_or_else(|| element.needs("a date like 2030-01-31T00:00:00Z"))? {
         ms if ms % Day::REAL.ms() == 0 => Ok(ms),
         _ => Err(S3Error::invalid_argument("'Date' must be at midnight GMT", "Date", text)),
     }
@@ -98,19 +99,32 @@ fn date(element: &Element) -> Result<UnixMs, S3Error> {
 
 /// Reads a `LifecycleConfiguration` element. Rules without an id get one from `new_id`.
 pub(crate) fn read(root: &Element, new_id: impl Fn() -> String) -> Result<Lifecycle, S3Error> {
-    check_shape(root)?;
     check_children(root, &["Rule"])?;
-    if root.children.is_empty() || root.children.len() > RULES_MAX {
-        return Err(S3Error::malformed_xml());
+    if !(1..=RULES_MAX).contains(&root.children.len()) || !root.text.trim().is_empty() {
+        return Err(root.needs(&format!("1 to {RULES_MAX} Rule elements")));
     }
-    let rules: Vec<Rule> =
-        root.children.iter().map(|rule| read_rule(rule, &new_id)).collect::<Result<_, _>>()?;
+
+    let read =
+        |(rule, number)| read_rule(rule, &new_id).map_err(|refusal| naming_rule(refusal, rule, number));
+    let rules: Vec<Rule> = root.children.iter().zip(1..).map(read).collect::<Result<_, _>>()?;
+
     let mut seen = BTreeSet::new();
     if let Some(twice) = rules.iter().find(|rule| !seen.insert(rule.id.as_str())) {
         let message = "Rule ID must be unique. Found same ID for more than one rule";
         return Err(S3Error::invalid_argument(message, "ID", &twice.id));
     }
     Ok(Lifecycle { rules, minimum_size_varies: false })
+}
+
+/// Adds the number and the id of a rule to a MalformedXML error. Other errors keep the exact words of AWS.
+fn naming_rule(mut refusal: S3Error, rule: &Element, number: usize) -> S3Error {
+    if refusal.code == "MalformedXML" {
+        refusal.message += &match rule.child_text("ID").filter(|id| !id.is_empty()) {
+            Some(id) => format!(" (rule {number}, ID '{}')", clip(id)),
+            None => format!(" (rule {number})"),
+        };
+    }
+    refusal
 }
 
 fn read_rule(rule: &Element, new_id: &impl Fn() -> String) -> Result<Rule, S3Error> {
@@ -126,6 +140,7 @@ fn read_rule(rule: &Element, new_id: &impl Fn() -> String) -> Result<Rule, S3Err
         "NoncurrentVersionTransition",
     ];
     check_children(rule, &KNOWN)?;
+    check_shape(rule)?;
     let id = match only(rule, "ID")? {
         Some(id) if id.text.chars().count() > ID_MAX => {
             let message = format!("ID length should not exceed allowed limit of {ID_MAX}");
@@ -137,14 +152,14 @@ fn read_rule(rule: &Element, new_id: &impl Fn() -> String) -> Result<Rule, S3Err
     let is_enabled = match only(rule, "Status")?.map(|status| status.text.as_str()) {
         Some("Enabled") => true,
         Some("Disabled") => false,
-        _ => return Err(S3Error::malformed_xml()),
+        _ => return Err(rule.needs("the Status Enabled or Disabled")),
     };
     let filter = match (only(rule, "Prefix")?, only(rule, "Filter")?) {
         (Some(prefix), None) => {
             Filter { form: FilterForm::Old, prefix: Some(prefix.text.clone()), ..Filter::default() }
         }
         (None, Some(filter)) => read_filter(filter)?,
-        _ => return Err(S3Error::malformed_xml()),
+        _ => return Err(rule.needs("either Filter or Prefix; an empty Filter means all objects")),
     };
     let expiration = only(rule, "Expiration")?.map(read_expiration).transpose()?;
     let noncurrent = only(rule, "NoncurrentVersionExpiration")?.map(read_noncurrent).transpose()?;
@@ -174,7 +189,7 @@ fn read_filter(filter: &Element) -> Result<Filter, S3Error> {
     let (form, conditions) = match filter.children.as_slice() {
         [and] if and.name == "And" && !and.children.is_empty() => (FilterForm::And, and),
         [] | [_] => (FilterForm::One, filter),
-        _ => return Err(S3Error::malformed_xml()),
+        _ => return Err(filter.needs("at most one condition; put several into And")),
     };
     check_children(conditions, &["Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"])?;
     let mut read = Vec::new();
@@ -195,13 +210,14 @@ fn read_filter(filter: &Element) -> Result<Filter, S3Error> {
 }
 
 fn read_expiration(expiration: &Element) -> Result<Expiration, S3Error> {
-    let [only] = expiration.children.as_slice() else { return Err(S3Error::malformed_xml()) };
+    let malformed = || expiration.needs("one of Days, Date and ExpiredObjectDeleteMarker (true or false)");
+    let [only] = expiration.children.as_slice() else { return Err(malformed()) };
     match (only.name.as_str(), only.text.trim()) {
         ("Days", _) => days(only, "Expiration").map(Expiration::Days),
         ("Date", _) => date(only).map(Expiration::Date),
         ("ExpiredObjectDeleteMarker", "true") => Ok(Expiration::LoneMarkers(true)),
         ("ExpiredObjectDeleteMarker", "false") => Ok(Expiration::LoneMarkers(false)),
-        _ => Err(S3Error::malformed_xml()),
+        _ => Err(malformed()),
     }
 }
 
@@ -210,7 +226,7 @@ fn read_noncurrent(action: &Element) -> Result<NoncurrentExpiration, S3Error> {
     let known = ["NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"];
     let is_transition = action.name.ends_with("Transition");
     check_children(action, if is_transition { &known } else { &known[..2] })?;
-    let after = only(action, "NoncurrentDays")?.ok_or_else(S3Error::malformed_xml)?;
+    let after = only(action, "NoncurrentDays")?.ok_or_else(|| action.needs("NoncurrentDays"))?;
     let days = days(after, &action.name)?;
     let keep = match only(action, "NewerNoncurrentVersions")? {
         None => None,
@@ -228,7 +244,7 @@ fn read_noncurrent(action: &Element) -> Result<NoncurrentExpiration, S3Error> {
 fn read_abort(abort: &Element) -> Result<u32, S3Error> {
     match abort.children.as_slice() {
         [after] if after.name == "DaysAfterInitiation" => days(after, &abort.name),
-        _ => Err(S3Error::malformed_xml()),
+        _ => Err(abort.needs("only DaysAfterInitiation")),
     }
 }
 
@@ -255,7 +271,9 @@ impl Step {
     fn read(transition: &Element) -> Result<Self, S3Error> {
         let class = only(transition, "StorageClass")?.map(|class| class.text.trim());
         let class = COLDER_CLASSES.iter().position(|(name, _)| Some(*name) == class);
-        let class = class.ok_or_else(S3Error::malformed_xml)?;
+        let class = class.ok_or_else(|| {
+            transition.needs("a StorageClass that objects can move to, such as STANDARD_IA")
+        })?;
         if transition.name != "Transition" {
             return Ok(Self { class, when: When::Noncurrent(read_noncurrent(transition)?) });
         }
@@ -263,7 +281,7 @@ impl Step {
         let when = match (only(transition, "Days")?, only(transition, "Date")?) {
             (Some(after), None) => When::Days(days(after, &transition.name)?),
             (None, Some(at)) => When::Date(date(at)?),
-            _ => return Err(S3Error::malformed_xml()),
+            _ => return Err(transition.needs("either Days or Date")),
         };
         Ok(Self { class, when })
     }
@@ -349,7 +367,9 @@ pub fn read_file(text: &[u8]) -> Result<Lifecycle, String> {
     let root = match serde_json::from_slice(text) {
         Ok(Value::Object(mut fields)) => {
             fields.remove("TransitionDefaultMinimumObjectSize");
-            of_json("LifecycleConfiguration", &Value::Object(fields)).pop().ok_or_else(S3Error::malformed_xml)
+            of_json("LifecycleConfiguration", &Value::Object(fields))
+                .pop()
+                .ok_or_else(|| S3Error::malformed_xml("the file has no Rules"))
         }
         _ => xml::read(text, "LifecycleConfiguration", ELEMENTS_MAX),
     };

@@ -114,10 +114,12 @@ pub(crate) fn read_retention(root: &Element, now_ms: UnixMs) -> Result<Option<Re
         return Ok(None);
     }
     let (Some(given), Some(until)) = (root.child_text("Mode"), root.child_text("RetainUntilDate")) else {
-        return Err(S3Error::malformed_xml());
+        return Err(root.needs("Mode and RetainUntilDate"));
     };
     let (Some(mode), Some(until_ms)) = (mode(given), date(until)) else {
-        return Err(S3Error::malformed_xml());
+        return Err(
+            root.needs("the Mode GOVERNANCE or COMPLIANCE, and a RetainUntilDate like 2030-01-31T00:00:00Z")
+        );
     };
     check_future(until_ms, now_ms, "RetainUntilDate", until)?;
     Ok(Some(Retention { mode, until_ms }))
@@ -125,27 +127,31 @@ pub(crate) fn read_retention(root: &Element, now_ms: UnixMs) -> Result<Option<Re
 
 /// Reads a `LegalHold` element.
 pub(crate) fn read_legal_hold(root: &Element) -> Result<bool, S3Error> {
-    root.child_text("Status").and_then(hold).ok_or_else(S3Error::malformed_xml)
+    root.child_text("Status").and_then(hold).ok_or_else(|| root.needs("the Status ON or OFF"))
 }
 
 /// Reads an `ObjectLockConfiguration` element.
 pub(crate) fn read_configuration(root: &Element) -> Result<ObjectLock, S3Error> {
     if root.child_text("ObjectLockEnabled") != Some("Enabled") {
-        return Err(S3Error::malformed_xml());
+        return Err(S3Error::malformed_xml("ObjectLockEnabled must be Enabled"));
     }
     let Some(rule) = root.child("Rule") else { return Ok(ObjectLock::default()) };
-    let default = rule.child("DefaultRetention").ok_or_else(S3Error::malformed_xml)?;
-    let mode = default.child_text("Mode").and_then(mode).ok_or_else(S3Error::malformed_xml)?;
+    let default = rule.child("DefaultRetention").ok_or_else(|| rule.needs("DefaultRetention"))?;
+    let mode = default
+        .child_text("Mode")
+        .and_then(mode)
+        .ok_or_else(|| default.needs("the Mode GOVERNANCE or COMPLIANCE"))?;
     let period = match (default.child_text("Days"), default.child_text("Years")) {
         (Some(days), None) => length(days, DAYS_MAX).map(RetentionPeriod::Days),
         (None, Some(years)) => length(years, YEARS_MAX).map(RetentionPeriod::Years),
-        _ => return Err(S3Error::malformed_xml()),
+        _ => return Err(default.needs("either Days or Years")),
     }?;
     Ok(ObjectLock { default_retention: Some((mode, period)) })
 }
 
 fn length(text: &str, max: u32) -> Result<u32, S3Error> {
-    let number: i64 = text.trim().parse().map_err(|_| S3Error::malformed_xml())?;
+    let number: i64 =
+        text.trim().parse().map_err(|_| S3Error::malformed_xml("Days and Years must be whole numbers"))?;
     u32::try_from(number).ok().filter(|number| (1..=max).contains(number)).ok_or_else(|| {
         let message = if number < 1 {
             "Default retention period must be a positive integer value.".to_owned()

@@ -49,7 +49,9 @@ pub(crate) fn read(root: &Element) -> Result<Option<Logging>, S3Error> {
     let Some(enabled) = enabled else { return Ok(None) };
     let [target, grants, prefix, format] =
         children(enabled, ["TargetBucket", "TargetGrants", "TargetPrefix", "TargetObjectKeyFormat"])?;
-    let (Some(target), Some(prefix)) = (target, prefix) else { return Err(S3Error::malformed_xml()) };
+    let (Some(target), Some(prefix)) = (target, prefix) else {
+        return Err(enabled.needs("TargetBucket and TargetPrefix"));
+    };
     Ok(Some(Logging {
         target: BucketName::new(target.text.trim()).map_err(|_| no_target(target.text.trim()))?,
         prefix: prefix.text.clone(),
@@ -65,11 +67,13 @@ fn read_format(element: &Element) -> Result<KeyFormat, S3Error> {
             let [source] = children(partitioned, ["PartitionDateSource"])?;
             let parse = |source: &Element| {
                 let found = DATE_SOURCES.iter().find(|(name, _)| *name == source.text.trim());
-                found.map(|(_, source)| *source).ok_or_else(S3Error::malformed_xml)
+                found.map(|(_, source)| *source).ok_or_else(|| source.needs("EventTime or DeliveryTime"))
             };
             Ok(KeyFormat::Partitioned(source.map(parse).transpose()?))
         }
-        _ => Err(S3Error::malformed_xml()),
+        _ => Err(S3Error::malformed_xml(
+            "TargetObjectKeyFormat must contain either an empty SimplePrefix or PartitionedPrefix",
+        )),
     }
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn read(root: &Element) -> Result<Vec<Tag>, S3Error> {
 /// Reads a `Tag` element.
 pub(crate) fn read_one(tag: &Element) -> Result<Tag, S3Error> {
     let (Some(key), Some(value)) = (tag.child_text("Key"), tag.child_text("Value")) else {
-        return Err(S3Error::malformed_xml());
+        return Err(tag.needs("Key and Value"));
     };
     check(key, value)?;
     Ok((key.to_owned(), value.to_owned()))

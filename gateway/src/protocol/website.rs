@@ -75,7 +75,7 @@ pub(crate) fn read(root: &Element) -> Result<Website, S3Error> {
             return Err(invalid(message, "RedirectAllRequestsTo", "not null"));
         }
         let [host, protocol] = children(elsewhere, ["HostName", "Protocol"])?;
-        let host = read_host(host)?.ok_or_else(S3Error::malformed_xml)?;
+        let host = read_host(host)?.ok_or_else(|| elsewhere.needs("HostName"))?;
         return Ok(Website::Elsewhere(Rule {
             host: Some(host),
             protocol: read_protocol(protocol)?,
@@ -104,7 +104,7 @@ pub(crate) fn read(root: &Element) -> Result<Website, S3Error> {
 fn read_rules(element: &Element) -> Result<Vec<Rule>, S3Error> {
     let count = element.children.len();
     if count == 0 || element.children.iter().any(|child| child.name != "RoutingRule") {
-        return Err(S3Error::malformed_xml());
+        return Err(element.needs("at least one RoutingRule and nothing else"));
     }
     if count > RULES_MAX {
         return Err(S3Error::invalid_request(format!(
@@ -116,7 +116,7 @@ fn read_rules(element: &Element) -> Result<Vec<Rule>, S3Error> {
 
 fn read_rule(element: &Element) -> Result<Rule, S3Error> {
     let [condition, redirect] = children(element, ["Condition", "Redirect"])?;
-    let redirect = redirect.ok_or_else(S3Error::malformed_xml)?;
+    let redirect = redirect.ok_or_else(|| element.needs("Redirect"))?;
     let [protocol, host, replace_prefix, replace_key, code] = children(
         redirect,
         ["Protocol", "HostName", "ReplaceKeyPrefixWith", "ReplaceKeyWith", "HttpRedirectCode"],

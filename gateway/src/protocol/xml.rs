@@ -66,6 +66,16 @@ impl Element {
         self.child(name).map(|child| child.text.as_str())
     }
 
+    /// Returns the error for an element that does not contain `what`.
+    pub(crate) fn needs(&self, what: &str) -> S3Error {
+        S3Error::malformed_xml(format!("{} must contain {what}", self.name))
+    }
+
+    /// Returns the error for an element that does not belong where it is.
+    pub(crate) fn unexpected(&self) -> S3Error {
+        S3Error::malformed_xml(format!("the element {} is unknown or in the wrong place", self.name))
+    }
+
     /// Returns all children with this name.
     pub(crate) fn children_named(&self, name: &'static str) -> impl Iterator<Item = &Element> {
         self.children.iter().filter(move |child| child.name == name)
@@ -77,21 +87,31 @@ pub(crate) fn children<'a, const N: usize>(
     element: &'a Element,
     names: [&str; N],
 ) -> Result<[Option<&'a Element>; N], S3Error> {
-    let found = names.map(|name| element.child(name));
-    let is_short = |child: &&Element| child.text.len() <= TEXT_BYTES_MAX;
-    if found.iter().flatten().copied().filter(is_short).count() == element.children.len() {
-        Ok(found)
-    } else {
-        Err(S3Error::malformed_xml())
+    for child in &element.children {
+        let name = child.name.as_str();
+        if !names.contains(&name) {
+            return Err(child.unexpected());
+        }
+        if element.children.iter().filter(|other| other.name == name).count() > 1 {
+            return Err(element.needs(&format!("at most one {name}")));
+        }
+        if child.text.len() > TEXT_BYTES_MAX {
+            return Err(child.needs(&format!("at most {TEXT_BYTES_MAX} bytes")));
+        }
     }
+    Ok(names.map(|name| element.child(name)))
 }
 
 /// Parses a body of at most `elements_max` elements whose root element is called `root`.
 pub(crate) fn read(body: &[u8], root: &str, elements_max: usize) -> Result<Element, S3Error> {
-    let text = std::str::from_utf8(body).map_err(|_| S3Error::malformed_xml())?;
+    let text = std::str::from_utf8(body).map_err(|_| S3Error::malformed_xml("the body is not UTF-8"))?;
     let text = text.trim_start_matches('\u{feff}');
-    let element = parse(text, elements_max).ok_or_else(S3Error::malformed_xml)?;
-    if element.name == root { Ok(element) } else { Err(S3Error::malformed_xml()) }
+    let element = parse(text, elements_max).ok_or_else(|| S3Error::malformed_xml(format!("the body must be an XML document with the root {root}, at most {elements_max} elements and no DOCTYPE")))?;
+    if element.name == root {
+        Ok(element)
+    } else {
+        Err(S3Error::malformed_xml(format!("the root element must be {root}")))
+    }
 }
 
 /// Returns None if the text is malformed or uses XML features that S3 does not need.

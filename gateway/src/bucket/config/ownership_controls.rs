@@ -66,9 +66,9 @@ pub(crate) async fn delete(context: &Arc<RequestContext>, _: Source) -> Outcome 
 }
 
 fn read(root: &Element) -> Result<Ownership, S3Error> {
-    let [rule] = root.children.as_slice() else { return Err(S3Error::malformed_xml()) };
+    let [rule] = root.children.as_slice() else { return Err(root.needs("one Rule")) };
     let name = rule.child_text("ObjectOwnership").filter(|_| rule.name == "Rule" && rule.children.len() == 1);
-    name.and_then(|name| acl::parse_ownership(name.trim())).ok_or_else(S3Error::malformed_xml)
+    name.and_then(|name| acl::parse_ownership(name.trim())).ok_or_else(|| S3Error::malformed_xml("Rule must contain one ObjectOwnership: BucketOwnerEnforced, BucketOwnerPreferred or ObjectWriter"))
 }
 
 #[cfg(test)]

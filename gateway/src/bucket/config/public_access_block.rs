@@ -64,12 +64,12 @@ fn read(root: &Element) -> Result<PublicAccessBlock, S3Error> {
             "IgnorePublicAcls" => &mut block.ignore_public_acls,
             "BlockPublicPolicy" => &mut block.block_public_policy,
             "RestrictPublicBuckets" => &mut block.restrict_public_buckets,
-            _ => return Err(S3Error::malformed_xml()),
+            _ => return Err(element.unexpected()),
         };
         *setting = match element.text.trim().to_ascii_lowercase().as_str() {
             "true" => true,
             "false" => false,
-            _ => return Err(S3Error::malformed_xml()),
+            _ => return Err(element.needs("true or false")),
         };
     }
     Ok(block)

@@ -66,12 +66,12 @@ fn read_status(body: &[u8]) -> Result<bool, S3Error> {
     match root.child_text("MfaDelete") {
         None | Some("Disabled") => {}
         Some("Enabled") => return Err(S3Error::not_implemented("MFA delete")),
-        Some(_) => return Err(S3Error::malformed_xml()),
+        Some(_) => return Err(S3Error::malformed_xml("MfaDelete must be Enabled or Disabled")),
     }
     match root.child_text("Status") {
         Some("Enabled") => Ok(true),
         Some("Suspended") => Ok(false),
-        Some(_) => Err(S3Error::malformed_xml()),
+        Some(_) => Err(S3Error::malformed_xml("Status must be Enabled or Suspended")),
         None => Err(S3Error::bad_request(
             "IllegalVersioningConfigurationException",
             "The Versioning element must be specified",

@@ -5,12 +5,12 @@ import urllib.request
 
 import pytest
 
-from harness.clients import body_of, refusal
+from harness.clients import body_of, fresh_name, refusal
 from harness.raw import exchange, head_bytes
 from harness.server import DOMAIN
 
 
-@pytest.mark.parametrize("domain", [DOMAIN, f"{DOMAIN}:9999", "localhost", "LOCALHOST"])
+@pytest.mark.parametrize("domain", [DOMAIN, f"{DOMAIN}:9999", "localhost", "LOCALHOST", "s3.localhost"])
 def test_the_host_names_the_bucket(raw, s3, bucket, domain):
     host = f"{bucket}.{domain}"
     put = raw.request("PUT", "/a/k", [], b"hello", host=host)
@@ -30,6 +30,29 @@ def test_a_bucket_with_dots(raw, s3, bucket):
 def test_other_hosts_are_path_style(raw, bucket, host):
     answer = raw.request("GET", f"/{bucket}?list-type=2", host=host)
     assert answer.status == 200, answer
+
+
+@pytest.mark.parametrize("host", ["s3.localhost:9000", "storage.localhost", "s3.my-app.localhost"])
+def test_path_style_works_at_names_under_localhost(raw, s3, host):
+    bucket = fresh_name()
+    assert raw.request("PUT", f"/{bucket}", host=host).status == 200
+    assert raw.request("PUT", f"/{bucket}/k", [], b"hello", host=host).status == 200
+    assert body_of(s3, bucket, "k") == b"hello"
+    assert b"<Key>k</Key>" in raw.request("GET", f"/{bucket}?list-type=2", host=host).body
+    assert bucket.encode() in raw.request("GET", "/", host=host).body
+
+
+def test_a_bucket_under_localhost_is_missing_then_created_and_then_wins(raw, s3, bucket):
+    name = fresh_name()
+    host = f"{name}.localhost"
+    assert raw.request("HEAD", "/", host=host).status == 404
+    for target in ("/?list-type=2", "/k", "/some.txt"):
+        assert raw.request("GET", target, host=host).code == "NoSuchBucket"
+    assert raw.request("PUT", "/some.txt", [], b"hello", host=host).code == "NoSuchBucket"
+
+    assert raw.request("PUT", "/", host=host).status == 200
+    assert raw.request("PUT", f"/{bucket}/k", [], b"hello", host=host).status == 200
+    assert body_of(s3, name, f"{bucket}/k") == b"hello"
 
 
 def test_a_missing_or_double_host_is_refused(raw, bucket):
@@ -67,7 +90,7 @@ def test_health_checks_of_minio_work_unless_a_bucket_has_their_name(server, s3, 
             return error.code
 
     assert status() == 200
-    assert status(Host="missing.localhost") == 404
+    assert status(Host=f"missing.{DOMAIN}") == 404
     # An object that is not there must not look empty.
     assert refusal(s3.get_object, Bucket="minio", Key=f"health/{check}") == (404, "NoSuchBucket")
     s3.create_bucket(Bucket="minio")

@@ -27,6 +27,7 @@ use crate::access::request::{Connection, RequestContext};
 use crate::body::request_body::Source;
 use crate::bucket::config::cors::CrossOrigin;
 use crate::bucket_log::{self, Records};
+use crate::localhost;
 use crate::protocol::error::{Denial, S3Error, clip};
 use crate::protocol::query::Query;
 use crate::protocol::response::{self, Outcome, Response, X_AMZ_BUCKET_REGION};
@@ -49,9 +50,12 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
         tracing::debug_span!("request", request_id = id.as_str(), method = %method, path = path.path());
     let invitation = body.invitation();
     let received = body.received();
-    let settled = head::settle_host(&mut parts);
+    let mut settled = head::settle_host(&mut parts);
     let website = bucket_of_host(&parts.headers, &gateway.config.website_domains);
     let is_website = website.is_some();
+    if settled.is_ok() && !is_website {
+        settled = localhost::settle(&gateway, &mut parts).await;
+    }
     let cross_origin = CrossOrigin::of(&gateway, &parts);
     let (mut about, mut records) = (About::default(), Records::new());
     let connection = parts.extensions.get::<Connection>();

@@ -38,6 +38,7 @@ mod bucket_log;
 pub mod config;
 mod dispatch;
 mod key_service;
+mod localhost;
 pub mod metrics;
 mod network;
 mod object;

@@ -25,13 +25,21 @@ pub(crate) struct Target {
     pub(crate) is_virtual_host: bool,
 }
 
+/// An extension of a request whose host is ambiguous: the bucket that the host was found to name, if any.
+#[derive(Debug, Clone)]
+pub(crate) struct HostBucket(pub(crate) Option<String>);
+
 impl Target {
     /// Reads the `Host` header and the path. `head::settle_host` has already refused a request line with
     /// another host.
     pub(crate) fn of(parts: &Parts, domains: &[String]) -> Result<Self, S3Error> {
         let path = parts.uri.path();
         let path = path.strip_prefix('/').unwrap_or(path);
-        if let Some(bucket) = bucket_of_host(&parts.headers, domains) {
+        let host_bucket = match parts.extensions.get::<HostBucket>() {
+            Some(HostBucket(bucket)) => bucket.clone(),
+            None => bucket_of_host(&parts.headers, domains),
+        };
+        if let Some(bucket) = host_bucket {
             return Ok(Self { bucket: Some(bucket), key: key_of(path)?, is_virtual_host: true });
         }
         let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
@@ -51,18 +59,26 @@ impl Target {
 /// Returns `bucket` if the `Host` header is `bucket.domain[:port]`, or None if it is not a subdomain of these
 /// domains.
 pub(crate) fn bucket_of_host(headers: &HeaderMap, domains: &[String]) -> Option<String> {
+    split_host(headers, domains).map(|(bucket, _)| bucket.to_ascii_lowercase())
+}
+
+/// Splits the host into a name and the longest of these domains that it ends with. Returns None if there is no such
+/// domain, or if the host is itself one of them.
+pub(crate) fn split_host<'a>(headers: &'a HeaderMap, domains: &'a [String]) -> Option<(&'a str, &'a str)> {
     let host = headers.get(HOST)?.to_str().ok()?;
     let host = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
     };
     let host = host.strip_suffix('.').unwrap_or(host);
-    domains.iter().find_map(|domain| {
+
+    let splits = domains.iter().filter_map(|domain| {
         let at = host.len().checked_sub(domain.len())?;
         let (front, back) = (host.get(..at)?, host.get(at..)?);
-        let bucket = front.strip_suffix('.')?;
-        (back.eq_ignore_ascii_case(domain) && !bucket.is_empty()).then(|| bucket.to_ascii_lowercase())
-    })
+        let name = if front.is_empty() { front } else { front.strip_suffix('.')? };
+        back.eq_ignore_ascii_case(domain).then_some((name, domain.as_str()))
+    });
+    splits.min_by_key(|(name, _)| name.len()).filter(|(name, _)| !name.is_empty())
 }
 
 fn key_of(raw: &str) -> Result<Option<KeyName>, S3Error> {
@@ -151,6 +167,15 @@ mod tests {
             assert_eq!(names("/x/k", host), some(bucket, key), "{host}");
         }
         assert_eq!(names("/", "b.localhost"), some("b", ""));
+    }
+
+    #[test]
+    fn the_longest_domain_counts() {
+        let domains = ["localhost".to_owned(), "store.localhost".to_owned()];
+        for (host, bucket) in [("store.localhost", None), ("b.store.localhost", Some("b"))] {
+            let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
+            assert_eq!(bucket_of_host(&headers, &domains).as_deref(), bucket);
+        }
     }
 
     #[test]

@@ -499,8 +499,12 @@ async fn begin_upload(gateway: &Arc<Gateway>, uri: &str, headers: &[(&'static st
     create.headers.extend(headers);
     let begun = create.send(gateway).await;
     let id = begun.element("UploadId").unwrap();
-    let part = put(&format!("{uri}?uploadId={id}&partNumber=1"), b"").send(gateway).await;
-    assert_eq!(part.verdict(), "200");
+    let part_uri = format!("{uri}?uploadId={id}&partNumber=1");
+    let mut part = put(&part_uri, b"");
+    if headers.contains(&("x-amz-checksum-algorithm", "CRC32")) {
+        part = part.header("x-amz-checksum-crc32", "AAAAAA==");
+    }
+    assert_eq!(part.send(gateway).await.verdict(), "200");
     format!("{uri}?uploadId={id}")
 }
 

@@ -4,6 +4,7 @@
 //!   server     accept loop, limits, timers (hyper, HTTP/1.1)
 //!     -> dispatch   one request: target -> signature -> route -> unsupported headers -> handler -> answer
 //!          routes      the table of all operations: what each asks the authorizer, and its handler
+//!       -> localhost  whether the host `NAME.localhost` names a bucket
 //!       -> website    one request of a website's visitor
 //!       -> bucket_log the access logs that users have written into buckets
 //!            -> bucket/   operations on buckets; bucket/config/ one file for each kind of configuration

@@ -1,6 +1,7 @@
 """Access logs that a bucket's owner has written into another bucket, in AWS's format."""
 
 import base64
+import concurrent.futures
 import contextlib
 import hashlib
 import itertools
@@ -149,6 +150,37 @@ def test_a_client_that_does_not_wait_for_the_answer_is_logged(s3, raw, logged, t
     wait_until("the objects are gone", are_gone)
     for key, operation in (("first", "REST.DELETE.OBJECT"), ("second", "BATCH.DELETE.OBJECT")):
         assert logged_lines(s3, target, operation)[0]["key"] == key
+
+
+def delete_many(raw, bucket, key="", version="", host=None):
+    """Sends a DeleteObjects with 1,000 keys."""
+    version = version and f"<VersionId>{version}</VersionId>"
+    objects = "".join(f"<Object><Key>{number:03}{key}</Key>{version}</Object>" for number in range(1000))
+    body = f"<Delete><Quiet>true</Quiet>{objects}</Delete>".encode()
+    digest = [("Content-MD5", base64.b64encode(hashlib.md5(body).digest()).decode())]
+    assert raw.request("POST", f"/{bucket}?delete", digest, body, host=host).status == 200
+
+
+@pytest.mark.parametrize("field, text", [("host", "hhhhh"), ("key", "ä"), ("version", "ä")])
+def test_a_long_field_hides_no_line(s3, raw, logged, target, field, text):
+    delete_many(raw, logged, **{field: text * 1000})
+    deleted = logged_lines(s3, target, "BATCH.DELETE.OBJECT", 1000)
+    assert len({line["key"] for line in deleted}) == 1000
+    assert logged_lines(s3, target, "REST.POST.MULTI_OBJECT_DELETE")
+
+
+@pytest.mark.slow
+def test_deletions_at_the_same_time_hide_no_line(make_server):
+    server = make_server({"s3": {"bucket_log_interval": "1h"}}).start()
+    s3 = client_of(server)
+    for name in ("source", "target"):
+        s3.create_bucket(Bucket=name)
+    allow(s3, "target")
+    turn_on(s3, "source", "target")
+
+    with concurrent.futures.ThreadPoolExecutor(5) as pool:
+        list(pool.map(lambda _: delete_many(Raw(server.address), "source", key="ä" * 510), range(5)))
+    assert len(logged_lines(s3, "target", "BATCH.DELETE.OBJECT", 5000)) == 5000
 
 
 def test_only_a_target_that_takes_logs_is_accepted(s3, alt, bucket, target):

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use wire::om::{BucketInfo, Permission, UserName};
 
 use crate::access::bucket_logs::{LARGE_BYTES, Lines, LogName};
-use crate::access::budget::Budget;
+use crate::access::budget::{Budget, Grant};
 use crate::access::documents::LOGGING;
 use crate::access::gateway::Gateway;
 use crate::access::operation::Role;
@@ -48,8 +48,21 @@ const AGE_MAX: Duration = Duration::from_secs(3600);
 /// that their others hold.
 const DELIVERIES_MAX: usize = 32;
 
-/// The records of a request, each with the bucket whose log it belongs to.
-pub(crate) type Records = Vec<(Arc<BucketInfo>, Record)>;
+/// How long lines wait at least after their delivery has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The records of a request, with the buckets whose logs they belong to.
+pub(crate) struct Records {
+    of_request: Vec<(Arc<BucketInfo>, Record)>,
+    /// Those about the keys of DeleteObjects, and the memory for their lines.
+    of_keys: Option<(Arc<BucketInfo>, Vec<Record>, Grant)>,
+}
+
+impl Records {
+    pub(crate) fn new() -> Self {
+        Self { of_request: Vec::new(), of_keys: None }
+    }
+}
 
 /// Returns what the access logs tell of a request, which is nothing for most buckets. `operation` returns its name there.
 pub(crate) fn records(
@@ -72,6 +85,7 @@ pub(crate) fn records(
         Err(refusal) => (refusal.status, Some(refusal.code)),
     };
     let mut findings = context.findings.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let reserved = findings.reserved.take();
     let (identity, signature) = findings.form_user.take().unzip();
     let requester = identity.as_ref().or(context.caller.identity()).map(|user| user.user_id.clone());
     let scheme = signature.or(context.caller.signature()).map(|signature: Signature| signature.scheme);
@@ -106,21 +120,21 @@ pub(crate) fn records(
             version_id: copied.version().map(str::to_owned),
             ..of_bucket(&info)
         };
-        records.push((info, record));
+        records.of_request.push((info, record));
     }
     let Some(info) = target else { return records };
-    for deleted in &findings.deleted {
+    let of_keys = findings.deleted.iter().map(|deleted| {
         let (status, error) = deleted.outcome.unwrap_or((status, error));
-        let record = Record {
+        Record {
             operation: "BATCH.DELETE.OBJECT".to_owned(),
             key: Some(deleted.key.clone()),
             version_id: deleted.version_id.clone(),
             status,
             error,
             ..of_bucket(&info)
-        };
-        records.push((info.clone(), record));
-    }
+        }
+    });
+    records.of_keys = reserved.map(|reserved| (info.clone(), of_keys.collect(), reserved));
     let head = Head {
         line: format!("{} {uri} {:?}", context.parts.method, context.parts.version),
         referer: header(REFERER),
@@ -131,7 +145,7 @@ pub(crate) fn records(
     };
     let version_id = context.query.get("versionId").map(str::to_owned);
     let record = Record { operation, key, head: Some(head), version_id, ..of_bucket(&info) };
-    records.push((info, record));
+    records.of_request.push((info, record));
     records
 }
 
@@ -139,13 +153,19 @@ pub(crate) fn records(
 pub(crate) fn log(
     gateway: &Arc<Gateway>,
     response: &mut Response,
-    mut records: Records,
+    records: Records,
     id: RequestId,
     (started_ns, had_body): (u64, bool),
 ) {
-    if records.is_empty() {
-        return;
+    let Records { of_request: mut records, of_keys } = records;
+    let Some((_, Record { received_ms, .. })) = records.first() else { return };
+
+    // These do not wait for the answer to be sent, or a client that does not read it could hold them back.
+    if let Some((bucket, of_keys, reserved)) = of_keys {
+        let text = of_keys.into_iter().map(|record| Record { id, ..record }.line()).collect();
+        gateway.bucket_logs.add_reserved(&bucket, *received_ms, text, reserved);
     }
+
     let elapsed_ms = move || (wire::clock::steady_ns() - started_ns) / 1_000_000;
     let answered_ms = elapsed_ms();
     let gateway = gateway.clone();
@@ -181,7 +201,11 @@ pub(crate) async fn deliver(gateway: Arc<Gateway>, stop: CancellationToken) {
             () = logs.large.notified() => LARGE_BYTES,
             Some(name) = running.next() => {
                 begun.remove(&name);
-                continue;
+                // The next lines may have become large during the delivery.
+                if !logs.is_large(name) {
+                    continue;
+                }
+                LARGE_BYTES
             }
         };
         let new = logs.names(least).into_iter().filter(|(name, _)| begun.insert(*name));
@@ -219,6 +243,7 @@ async fn deliver_one(
         Err(error) => {
             tracing::debug!(bucket = %lines.bucket, %error, "an access log is delivered later");
             gateway.bucket_logs.give_back(name, lines);
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
     name

@@ -1,7 +1,10 @@
 //! The lines of buckets' access logs that wait for their delivery, and the request that delivers them.
 //!
-//! Requests never wait for their lines. If there is no room, a line is dropped and counted. Lines use the memory of the logged
+//! A request never waits for its line. If there is no room, the line is dropped and counted. Lines use the memory of the logged
 //! bucket's owner until they are delivered, so an owner whose lines wait cannot take the room of others.
+//!
+//! DeleteObjects has a line for each key, which can be megabytes. So it reserves separate memory for them before it deletes
+//! anything. These lines are never dropped for lack of room, and they take no room from the lines of other requests.
 //!
 //! Not here: what a line says (`protocol::log_record`), when and where lines are delivered (`bucket_log`).
 
@@ -25,18 +28,22 @@ use crate::access::authentication::Caller;
 use crate::access::budget::{Budget, Grant};
 use crate::access::gateway::Gateway;
 use crate::access::operation::{Ask, Operation};
-use crate::access::request::{Connection, RequestContext};
+use crate::access::request::{Connection, DeletedKey, RequestContext};
 use crate::metrics;
+use crate::protocol::error::S3Error;
+use crate::protocol::log_record::Record;
 use crate::protocol::query::Query;
 use crate::protocol::target::Target;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// The size in bytes from which lines are delivered at once.
 pub(crate) const LARGE_BYTES: usize = 1 << 20;
-/// Maximum size in bytes of a bucket's lines.
+/// Maximum size in bytes of a bucket's lines without a reservation.
 const BUCKET_BYTES_MAX: usize = 4 << 20;
-/// Maximum size in bytes of all lines.
+/// Maximum size in bytes of all lines without a reservation.
 const BYTES_MAX: usize = 16 << 20;
+/// Maximum size in bytes of all reservations. The largest one has 4.5 MiB.
+const RESERVED_BYTES_MAX: usize = 16 << 20;
 
 /// Writes a log. The authorizer is asked whether the target's rules permit it to the service that delivers logs.
 static DELIVERY: Operation = Operation { name: "DeliverAccessLog", asks: &[Ask::of(Action::PutObject)] };
@@ -50,10 +57,45 @@ pub(crate) struct Lines {
     pub(crate) text: String,
     /// When the oldest of them was added.
     pub(crate) since: Instant,
-    memory: Grant,
+    /// The canonical id of the bucket's owner.
+    owner: String,
+    /// The size in bytes of the lines that came without a reservation.
+    unreserved: usize,
+    /// What they use of the owner's memory.
+    memory: Option<Grant>,
+    /// The reservations that they still use.
+    reserved: Vec<Grant>,
 }
 
 impl Lines {
+    fn new(bucket: &BucketInfo, text: String) -> Self {
+        Self {
+            bucket: bucket.name.clone(),
+            text,
+            since: Instant::now(),
+            owner: bucket.owner.id.0.clone(),
+            unreserved: 0,
+            memory: None,
+            reserved: Vec::new(),
+        }
+    }
+
+    /// Returns whether they are to be delivered at once. Other requests may wait for their reserved memory.
+    fn is_large(&self) -> bool {
+        self.text.len() >= LARGE_BYTES || !self.reserved.is_empty()
+    }
+
+    fn append(&mut self, newer: Self) {
+        self.text += &newer.text;
+        self.unreserved += newer.unreserved;
+        self.reserved.extend(newer.reserved);
+        match (&mut self.memory, newer.memory) {
+            (Some(memory), Some(more)) => memory.join(more),
+            (None, more) => self.memory = more,
+            (Some(_), None) => {}
+        }
+    }
+
     /// Counts lines that are not delivered.
     pub(crate) fn lose(&self, reason: &'static str) {
         metrics::bucket_log_lines_lost(reason, self.text.lines().count());
@@ -64,13 +106,19 @@ impl Lines {
 pub(crate) struct BucketLogs {
     waiting: Mutex<HashMap<LogName, Lines>>,
     memory: Arc<Budget>,
+    reservations: Arc<Budget>,
     /// Notified when the lines of a bucket have become large.
     pub(crate) large: Notify,
 }
 
 impl BucketLogs {
     pub(crate) fn new() -> Self {
-        Self { waiting: Mutex::default(), memory: Budget::new(BYTES_MAX), large: Notify::new() }
+        Self {
+            waiting: Mutex::default(),
+            memory: Budget::new(BYTES_MAX),
+            reservations: Budget::new(RESERVED_BYTES_MAX),
+            large: Notify::new(),
+        }
     }
 
     /// Adds a line about a request that arrived at this time.
@@ -80,14 +128,37 @@ impl BucketLogs {
             return metrics::bucket_log_lines_lost("full", 1);
         };
         let lines =
-            Lines { bucket: bucket.name.clone(), text: line.to_owned(), since: Instant::now(), memory };
+            Lines { unreserved: line.len(), memory: Some(memory), ..Lines::new(bucket, line.to_owned()) };
+        if self.insert(name, lines) {
+            self.large.notify_one();
+        }
+    }
+
+    /// Adds lines for which memory was reserved.
+    pub(crate) fn add_reserved(
+        &self,
+        bucket: &BucketInfo,
+        received_ms: UnixMs,
+        text: String,
+        reserved: Grant,
+    ) {
+        let name = (bucket.id, received_ms - received_ms % DAY_MS);
+        let size = text.len();
+
+        // While there is plenty of room, they wait like other lines. Otherwise each request would make a log of its own.
+        let is_small = size < LARGE_BYTES && !self.is_large(name);
+        let memory = is_small.then(|| self.memory.try_take(&bucket.owner.id.0, size, 0)).flatten();
+        let lines = match memory.filter(|memory| memory.is_ample) {
+            Some(memory) => Lines { memory: Some(memory), ..Lines::new(bucket, text) },
+            None => Lines { reserved: vec![reserved], ..Lines::new(bucket, text) },
+        };
         if self.insert(name, lines) {
             self.large.notify_one();
         }
     }
 
     /// Adds lines whose delivery has failed, before those that have come since. If a bucket may not have both, the newer
-    /// ones are dropped.
+    /// ones are dropped, unless some of them came with a reservation.
     pub(crate) fn give_back(&self, name: LogName, lines: Lines) {
         let newer = self.take(name);
         self.insert(name, lines);
@@ -99,29 +170,35 @@ impl BucketLogs {
     /// Returns whether the lines of this bucket have just become large. Drops the new ones if the bucket has too many.
     fn insert(&self, name: LogName, new: Lines) -> bool {
         let mut waiting = self.waiting.lock();
-        let added = new.text.len();
-        let before = waiting.get(&name).map_or(0, |lines| lines.text.len());
-        if before + added > BUCKET_BYTES_MAX {
+        let (before, was_large) =
+            waiting.get(&name).map_or((0, false), |lines| (lines.unreserved, lines.is_large()));
+        let may_drop = new.unreserved == new.text.len();
+        if may_drop && before + new.unreserved > BUCKET_BYTES_MAX {
             drop(waiting);
             new.lose("full");
             return false;
         }
-        match waiting.entry(name) {
+
+        let is_large = match waiting.entry(name) {
             Entry::Occupied(mut lines) => {
-                let lines = lines.get_mut();
-                lines.text += &new.text;
-                lines.memory.join(new.memory);
+                lines.get_mut().append(new);
+                lines.get().is_large()
             }
-            Entry::Vacant(place) => drop(place.insert(new)),
-        }
-        before < LARGE_BYTES && before + added >= LARGE_BYTES
+            Entry::Vacant(place) => place.insert(new).is_large(),
+        };
+        is_large && !was_large
     }
 
-    /// Returns the names of all lines that have at least this size in bytes, each with the bucket's owner.
+    /// Returns the names of all lines that are large or have at least this size in bytes, each with the bucket's owner.
     pub(crate) fn names(&self, least: usize) -> Vec<(LogName, String)> {
         let waiting = self.waiting.lock();
-        let large = waiting.iter().filter(|(_, lines)| lines.text.len() >= least);
-        large.map(|(name, lines)| (*name, lines.memory.user.clone())).collect()
+        let large = waiting.iter().filter(|(_, lines)| lines.text.len() >= least || lines.is_large());
+        large.map(|(name, lines)| (*name, lines.owner.clone())).collect()
+    }
+
+    /// Returns whether these lines are to be delivered at once.
+    pub(crate) fn is_large(&self, name: LogName) -> bool {
+        self.waiting.lock().get(&name).is_some_and(Lines::is_large)
     }
 
     /// Takes lines out to deliver them.
@@ -131,6 +208,14 @@ impl BucketLogs {
 }
 
 impl RequestContext {
+    /// Reserves memory for a line about each of these keys. Fails with SlowDown after a long wait.
+    pub(crate) async fn reserve_log_lines(&self, keys: &[DeletedKey]) -> Result<Grant, S3Error> {
+        let bytes = keys.iter().map(|deleted| Record::key_line_bytes_max(&deleted.key)).sum();
+        let reserved =
+            self.gateway.bucket_logs.reservations.reserve(&self.memory_account(), bytes, bytes).await;
+        reserved.map_err(|_| S3Error::slow_down("the bucket's access log cannot be written fast enough"))
+    }
+
     /// Returns the request that writes a log of the bucket `source`. It is permitted by the rules of the target, as on AWS.
     pub(crate) fn delivery(
         gateway: &Arc<Gateway>,

@@ -19,6 +19,7 @@ use wire::names::{BucketName, KeyName};
 use wire::om::{KeySettings, UserId, UserInfo};
 
 use crate::access::authentication::{Caller, User};
+use crate::access::budget::Grant;
 use crate::access::gateway::Gateway;
 use crate::access::operation::Operation;
 use crate::protocol::error::S3Error;
@@ -43,7 +44,7 @@ pub(crate) struct Connection {
 }
 
 /// What handlers find out about a request for the access log of its bucket.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Findings {
     /// The size of the object in bytes.
     pub(crate) size: Option<u64>,
@@ -51,6 +52,8 @@ pub(crate) struct Findings {
     pub(crate) needed_acl: bool,
     /// What became of each key of DeleteObjects. Empty if the bucket has no access log.
     pub(crate) deleted: Vec<DeletedKey>,
+    /// The memory for their lines.
+    pub(crate) reserved: Option<Grant>,
     /// The key of a form.
     pub(crate) form_key: Option<KeyName>,
     /// The user who signed a form, and how.

@@ -147,7 +147,9 @@ pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) 
             version_id: wanted.version.clone(),
             outcome: None,
         });
-        context.found(|log| log.deleted = asked.collect());
+        let asked: Vec<DeletedKey> = asked.collect();
+        let reserved = context.reserve_log_lines(&asked).await?;
+        context.found(|log| (log.deleted, log.reserved) = (asked, Some(reserved)));
     }
     let mut outcomes: Vec<Deleted> = Vec::with_capacity(wanted.len());
     for chunk in wanted.chunks(keys_per_command(&bucket)) {

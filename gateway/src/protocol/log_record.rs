@@ -19,11 +19,14 @@ use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use wire::clock::UnixMs;
+use wire::limits::KEY_NAME_BYTES_MAX;
 
 use crate::protocol::response::{HOST_ID, RequestId};
 
 /// Maximum length of a client's text in bytes, before it is escaped. Otherwise a few requests could fill the memory.
 const TEXT_BYTES_MAX: usize = 4096;
+/// Maximum length of a host, a version id or another name in bytes, after it is escaped. The longest host with a port fits.
+const NAME_BYTES_MAX: usize = 260;
 /// Characters that are escaped between quotes.
 const QUOTED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\');
 /// Characters that are escaped outside of quotes.
@@ -88,11 +91,21 @@ pub(crate) struct Head {
 }
 
 impl Record {
+    /// Returns the maximum length in bytes of a line about this key that has no [`Head`].
+    pub(crate) fn key_line_bytes_max(key: &str) -> usize {
+        // Owner, requester, version and host are names. All other fields together are shorter than two more.
+        3 * key.len().min(KEY_NAME_BYTES_MAX) + 6 * NAME_BYTES_MAX
+    }
+
     /// Returns the line.
     pub(crate) fn line(&self) -> String {
         let time = i64::try_from(self.received_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
         let time = time.unwrap_or(Timestamp::MAX).strftime("[%d/%b/%Y:%H:%M:%S +0000]");
-        let key = self.key.as_ref().map(|key| percent_encode(key.as_bytes(), IN_KEY).to_string());
+        // The list of DeleteObjects can have keys that are too long.
+        let key = self
+            .key
+            .as_ref()
+            .map(|key| escaped(&key.as_bytes()[..key.len().min(KEY_NAME_BYTES_MAX)], IN_KEY));
         let quoted = |value: Option<&HeaderValue>| quoted(value.map_or(b"", |value| value.as_bytes()));
         let none = || "-".to_owned();
         let (line, referer, user_agent) = match &self.head {
@@ -136,7 +149,7 @@ impl Record {
             or_dash(signature),
             or_dash(self.tls.map(|tls| tls.cipher)),
             or_dash(authentication),
-            self.host.as_ref().map_or_else(none, |host| escaped(host.as_bytes(), BARE)),
+            self.host.as_ref().map_or_else(none, bare),
             or_dash(self.tls.map(|tls| tls.version)),
             // There are no access points.
             none(),
@@ -152,8 +165,12 @@ fn or_dash(value: Option<impl Display>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-fn bare(text: &str) -> String {
-    escaped(text.as_bytes(), BARE)
+fn bare(name: impl AsRef<[u8]>) -> String {
+    let name = name.as_ref();
+    let mut text = escaped(&name[..name.len().min(NAME_BYTES_MAX)], BARE);
+    // It is ASCII, so it can be cut anywhere.
+    text.truncate(NAME_BYTES_MAX);
+    text
 }
 
 fn quoted(text: &[u8]) -> String {
@@ -253,6 +270,22 @@ mod tests {
             "main shop [02/Jan/2026:02:57:25 +0000] 192.0.2.3 - 9E3779B97F4A7C15 BATCH.DELETE.OBJECT a%20b/%22%C3%A4%0A \
              - 403 AccessDenied - - - - - - null%20x%0A ZmVycm96b25l - - - shop.localhost:9000 - - - -\n"
         );
+    }
+
+    #[test]
+    fn the_line_of_a_key_has_a_maximum_length() {
+        let long = "ä".repeat(5000);
+        let record = Record {
+            owner: long.clone(),
+            bucket: "b".repeat(63),
+            requester: Some(long.clone()),
+            key: Some(long.clone()),
+            version_id: Some(long.clone()),
+            host: HeaderValue::from_bytes(long.as_bytes()).ok(),
+            head: None,
+            ..record("")
+        };
+        assert!(record.line().len() <= Record::key_line_bytes_max(&long));
     }
 
     #[test]

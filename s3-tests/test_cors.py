@@ -74,3 +74,8 @@ def test_wrong_rules_are_refused(s3, bucket, change, code):
     rules = {"CORSRules": [{**RULES[0], **change}]}
     assert refusal(s3.put_bucket_cors, Bucket=bucket, CORSConfiguration=rules) == (400, code)
     assert refusal(s3.get_bucket_cors, Bucket=bucket) == (404, "NoSuchCORSConfiguration")
+
+
+def test_rules_that_would_make_each_request_costly_are_refused(s3, bucket):
+    rules = {"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"], "AllowedHeaders": ["h" * 200] * 900}]}
+    assert refusal(s3.put_bucket_cors, Bucket=bucket, CORSConfiguration=rules) == (400, "MaxMessageLengthExceeded")

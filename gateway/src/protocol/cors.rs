@@ -137,16 +137,18 @@ impl Question {
         if !rule.methods.contains(&self.method) || self.headers.len() > ASKED_HEADERS_MAX {
             return None;
         }
-        let origin = rule.origins.iter().find(|pattern| matches(pattern, &self.origin))?;
+        let origin = rule.origins.iter().find(|pattern| matcher(pattern)(&self.origin))?;
         let patterns: Vec<String> = rule.headers.iter().map(|name| name.to_ascii_lowercase()).collect();
-        let is_allowed = |name: &String| patterns.iter().any(|pattern| matches(pattern, name));
+        let matchers: Vec<_> = patterns.iter().map(|pattern| matcher(pattern)).collect();
+        let is_allowed = |name: &String| matchers.iter().any(|matches| matches(name));
         self.headers.iter().all(is_allowed).then_some(origin)
     }
 }
 
-/// Whether a text matches a pattern with at most one `*`.
-fn matches(pattern: &str, text: &str) -> bool {
-    match pattern.split_once('*') {
+/// Returns a function that tells whether a text matches a pattern with at most one `*`.
+fn matcher(pattern: &str) -> impl Fn(&str) -> bool {
+    let halves = pattern.split_once('*');
+    move |text| match halves {
         None => pattern == text,
         Some((begin, end)) => {
             text.len() >= begin.len() + end.len() && text.starts_with(begin) && text.ends_with(end)

@@ -41,6 +41,9 @@ use crate::protocol::xml::{self, ELEMENTS_MAX, Element, XML_BYTES_MAX, XmlWriter
 
 /// A kept document has fewer elements than this, since its body had at most `ELEMENTS_MAX`.
 const DOCUMENT_ELEMENTS_MAX: usize = ELEMENTS_MAX + 1;
+/// Maximum size of a new document in bytes. CORS rules and websites are read for each request of a visitor, so their size
+/// bounds what that request costs.
+const DOCUMENT_BYTES_MAX: usize = 128 << 10;
 
 /// A kind of configuration that can be set.
 pub(crate) struct Kind {
@@ -63,7 +66,13 @@ impl Kind {
         let mut document = XmlWriter::of(self.root);
         let sets_any = (self.write)(given, &mut document)?;
         document.close(self.root);
-        Ok(sets_any.then(|| ByteBuf::from(document.finish().to_vec())))
+
+        let document = document.finish();
+        if document.len() > DOCUMENT_BYTES_MAX {
+            let refusal = S3Error::bad_request("MaxMessageLengthExceeded", "Your request was too big.");
+            return Err(refusal.with("MaxMessageLengthBytes", DOCUMENT_BYTES_MAX.to_string()));
+        }
+        Ok(sets_any.then(|| ByteBuf::from(document.to_vec())))
     }
 
     /// Returns the document of a bucket as it is now, whoever asks. For kinds that gateways decide by.

@@ -35,7 +35,13 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
 pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
     context.fresh_bucket().await?;
     let body = read_whole(context, body, BODY_BYTES_MAX).await?;
-    let policy = Policy::parse(&body, context.bucket_name()?.as_str())?;
+
+    // Thousands of actions with wildcards take milliseconds.
+    let (text, name) = (body.to_vec(), context.bucket_name()?.clone());
+    let parsed = platform::task::spawn_bulk(move || Policy::parse(&text, name.as_str())).await;
+    let policy =
+        parsed.map_err(|_| S3Error::internal("The policy could not be checked. Please try again."))??;
+
     check_users(context, &policy).await?;
     let (is_public, document) = (policy.is_public(), ByteBuf::from(body.to_vec()));
     let decide = move |bucket: &Bucket| {

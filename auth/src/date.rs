@@ -88,7 +88,7 @@ mod tests {
         assert_eq!(parse_iso_basic("20130524T000000Z"), Some(1_369_353_600_000));
         assert_eq!(parse_header("Fri, 24 May 2013 00:00:00 GMT"), Some(1_369_353_600_000));
         assert_eq!(parse_header("Fri, 24 May 2013 00:00:00 -0000"), Some(1_369_353_600_000));
-        assert_eq!(parse_header("Fri, 24 May 2013 00:00:00 +0200"), None);
+        assert_eq!(parse_header("Fri, 24 May 2013 02:00:00 +0200"), Some(1_369_353_600_000));
         assert_eq!(iso_basic(1_369_353_600_000), "20130524T000000Z");
         assert_eq!(iso_extended(1_369_353_600_000), "2013-05-24T00:00:00Z");
     }

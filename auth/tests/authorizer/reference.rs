@@ -47,7 +47,9 @@ const KEYS: [(&str, &str); 10] = [
     (
         "s3:versionid",
         "GetObjectVersion GetObjectVersionForReplication GetObjectVersionAcl PutObjectVersionAcl \
-         GetObjectVersionAttributes DeleteObjectVersion \
+         GetObjectVersionAttributes DeleteObjectVersion GetObjectVersionTorrent GetObjectVersionAnnotation \
+         GetObjectVersionAnnotationForReplication PutObjectVersionAnnotation DeleteObjectVersionAnnotation \
+         ListObjectVersionAnnotations \
          GetObjectVersionTagging PutObjectVersionTagging DeleteObjectVersionTagging",
     ),
 ];

@@ -92,6 +92,8 @@ pub enum Reason {
     PublicAclIgnored(usize),
     /// The bucket has a rule that is not understood, and which may deny it.
     UnknownRule,
+    /// It takes too much work to compare the request with the patterns of the policy.
+    TooCostly,
     /// No rule allows it.
     NoRule,
     /// The question does not name the resource of its action.
@@ -128,6 +130,7 @@ pub fn authorize(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
     }
     match policy.find(Effect::Deny, &Context { question, owner: rules.owner }) {
         Found::Statement(position) => Verdict::Denied(Reason::Statement(position)),
+        Found::TooCostly => Verdict::Denied(Reason::TooCostly),
         Found::Unknown if !matches!(verdict, Verdict::Denied(_)) => Verdict::NeedsObject,
         Found::Unknown | Found::Nothing => verdict,
     }
@@ -178,6 +181,7 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
             Found::Statement(position) if is_restricted => refusal = Reason::PublicPolicyRestricted(position),
             Found::Statement(position) => return Verdict::Allowed(Reason::Statement(position)),
             Found::Unknown => needs_object = !is_restricted,
+            Found::TooCostly => return Verdict::Denied(Reason::TooCostly),
             Found::Nothing => {}
         }
     }

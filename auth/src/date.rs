@@ -1,13 +1,33 @@
-//! Converts between the date formats of signed requests and milliseconds.
+//! Converts between the date formats of requests and milliseconds.
 //!
 //! SigV4 always signs the ISO 8601 basic form (`20130524T000000Z`), even if the client sends
 //! only an RFC 1123 `Date` header.
 //!
 //! Not here: which header counts (see `v4`).
 
-use jiff::Timestamp;
 use jiff::civil::DateTime;
+use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
+use jiff::{SignedDuration, Timestamp};
+
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+
+/// Parses an ISO 8601 time with a zone into milliseconds since the epoch. Unlike [`Timestamp`], which ends a day
+/// earlier, it accepts 9999-12-31T23:59:59Z. People write that for "forever".
+pub fn parse_iso_time(text: &str) -> Option<i64> {
+    let pieces = Pieces::parse(text).ok()?;
+    let offset = SignedDuration::from_secs(pieces.to_numeric_offset()?.seconds().into());
+    let utc = pieces.date().to_datetime(pieces.time()?).checked_sub(offset).ok()?;
+    i64::try_from(utc.duration_since(EPOCH).as_millis()).ok()
+}
+
+/// Returns the date and time in UTC for milliseconds since the epoch, or None after the year 9999.
+pub fn utc_time(ms: i64) -> Option<DateTime> {
+    match Timestamp::from_millisecond(ms) {
+        Ok(time) => Some(Offset::UTC.to_datetime(time)),
+        Err(_) => EPOCH.checked_add(SignedDuration::from_millis(ms)).ok(),
+    }
+}
 
 /// Parses `YYYYMMDDTHHMMSSZ` into milliseconds since the epoch.
 pub(crate) fn parse_iso_basic(text: &str) -> Option<i64> {
@@ -24,17 +44,16 @@ pub(crate) fn parse_iso_basic(text: &str) -> Option<i64> {
 }
 
 /// Parses a `Date` or `x-amz-date` header: ISO 8601 basic, any of the three forms of an
-/// HTTP date, or RFC 2822 in GMT.
+/// HTTP date, or RFC 2822.
 pub(crate) fn parse_header(text: &str) -> Option<i64> {
     if let Some(ms) = parse_iso_basic(text) {
         return Some(ms);
     }
-    // In RFC 2822, GMT can also be a number. Python's formatdate writes it so.
-    let text = match text.strip_suffix(" -0000").or_else(|| text.strip_suffix(" +0000")) {
-        Some(bare) => std::borrow::Cow::Owned(format!("{bare} GMT")),
-        None => std::borrow::Cow::Borrowed(text),
+    let Ok(time) = httpdate::parse_http_date(text) else {
+        // Python's formatdate and `date -R` write the zone as a number.
+        return Some(jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?.as_millisecond())
+            .filter(|ms| *ms >= 0);
     };
-    let time = httpdate::parse_http_date(&text).ok()?;
     let since_epoch = time.duration_since(std::time::UNIX_EPOCH).ok()?;
     i64::try_from(since_epoch.as_millis()).ok()
 }
@@ -51,9 +70,8 @@ pub(crate) fn iso_extended(ms: i64) -> String {
 
 /// Formats a time. One after the year 9999 becomes plain milliseconds, which only error bodies show.
 fn format(ms: i64, form: &str) -> String {
-    Timestamp::from_millisecond(ms)
-        .ok()
-        .and_then(|timestamp| jiff::fmt::strtime::format(form, timestamp).ok())
+    utc_time(ms)
+        .and_then(|time| jiff::fmt::strtime::format(form, time).ok())
         .unwrap_or_else(|| ms.to_string())
 }
 
@@ -70,7 +88,7 @@ mod tests {
         assert_eq!(parse_iso_basic("20130524T000000Z"), Some(1_369_353_600_000));
         assert_eq!(parse_header("Fri, 24 May 2013 00:00:00 GMT"), Some(1_369_353_600_000));
         assert_eq!(parse_header("Fri, 24 May 2013 00:00:00 -0000"), Some(1_369_353_600_000));
-        assert_eq!(parse_header("Fri, 24 May 2013 00:00:00 +0200"), None);
+        assert_eq!(parse_header("Fri, 24 May 2013 02:00:00 +0200"), Some(1_369_353_600_000));
         assert_eq!(iso_basic(1_369_353_600_000), "20130524T000000Z");
         assert_eq!(iso_extended(1_369_353_600_000), "2013-05-24T00:00:00Z");
     }

@@ -57,6 +57,9 @@ pub fn explain(question: &Question<'_>, rules: &Rules<'_>, verdict: Verdict) -> 
         Reason::UnknownRule => format!(
             "the bucket has an access rule that is not understood, so {what} is denied to {who} until the owner replaces it"
         ),
+        Reason::TooCostly => format!(
+            "{what} is denied to {who}, because the request's headers or keys are too long to compare with all patterns of the bucket policy"
+        ),
         Reason::NoRule => format!("no rule allows {what} to {who}"),
         Reason::NoResource => format!("the request does not name what {} is about", question.action.name()),
     }

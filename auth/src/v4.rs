@@ -12,6 +12,7 @@
 
 use std::borrow::Cow;
 
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::request::Parts;
 use sha2::{Digest, Sha256};
 
@@ -107,15 +108,7 @@ impl PresentedV4 {
         let [credential, signed_headers, signature] = header_components(components)?;
         let credential = Credential::parse(credential, Place::Header, settings)?;
         let payload = parse::payload_header(&parts.headers)?.ok_or(AuthError::MissingContentSha256)?;
-        let (request_time, request_ms) = header_date(parts)?;
-        if request_ms.abs_diff(now_ms) > settings.max_skew_ms {
-            return Err(AuthError::RequestTimeTooSkewed {
-                request_time,
-                request_ms,
-                now_ms,
-                max_skew_ms: settings.max_skew_ms,
-            });
-        }
+        let (request_time, request_ms) = header_date(parts, now_ms, settings)?;
         let is_as_signed = date::parse_iso_basic(&request_time).is_some();
         let timestamp = if is_as_signed { request_time } else { date::iso_basic(request_ms) };
         credential.check_day(&timestamp, Place::Header)?;
@@ -232,6 +225,27 @@ impl PresentedV4 {
 
     /// Checks the signature. `parts` must be the same as for `parse`.
     pub fn verify(&self, parts: &Parts, key: &SigningKey) -> Result<Verified, AuthError> {
+        match self.verify_head(parts, key) {
+            Err(mismatch) if self.may_have_lost_empty_length(parts) => {
+                let mut restored = parts.clone();
+                restored.headers.insert(CONTENT_LENGTH, 0.into());
+                self.verify_head(&restored, key).map(Verified::with_lost_empty_length).map_err(|_| mismatch)
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Returns whether a proxy may have dropped a signed `Content-Length: 0`. The body must be empty: either the request
+    /// has none, or the signed digest is that of no bytes.
+    fn may_have_lost_empty_length(&self, parts: &Parts) -> bool {
+        let is_empty = !parts.headers.contains_key(TRANSFER_ENCODING)
+            || matches!(&self.payload, Payload::Signed(hash) if hash.matches(&Sha256::digest(b"").into()));
+        is_empty
+            && !parts.headers.contains_key(CONTENT_LENGTH)
+            && self.signed_headers.split(';').any(|name| name == "content-length")
+    }
+
+    fn verify_head(&self, parts: &Parts, key: &SigningKey) -> Result<Verified, AuthError> {
         let recoded = canonical_request(parts, &self.signed_headers, self.payload.text(), Form::Recoded);
         if !self.is_signed(&recoded, key) {
             // Some clients sign the bytes that they send, not AWS's form of them. See `canonical`.
@@ -408,16 +422,30 @@ fn three_components() -> AuthError {
 }
 
 /// Returns the date of a request that is signed in the header, as sent and in milliseconds.
-/// `x-amz-date` has priority over `date`.
-fn header_date(parts: &Parts) -> Result<(String, i64), AuthError> {
+/// `x-amz-date` has priority over `date`. Refuses a date that is too far from now.
+pub(crate) fn header_date(
+    parts: &Parts,
+    now_ms: i64,
+    settings: &Settings,
+) -> Result<(String, i64), AuthError> {
     let value = parts
         .headers
         .get("x-amz-date")
         .or_else(|| parts.headers.get("date"))
         .ok_or(AuthError::MissingDate)?;
     let text = value.to_str().map_err(|_| AuthError::MissingDate)?.trim();
-    let ms = date::parse_header(text).ok_or(AuthError::MissingDate)?;
-    Ok((text.to_owned(), ms))
+    let request_ms = date::parse_header(text).ok_or(AuthError::MissingDate)?;
+
+    let request_time = text.to_owned();
+    if request_ms.abs_diff(now_ms) > settings.max_skew_ms {
+        return Err(AuthError::RequestTimeTooSkewed {
+            request_time,
+            request_ms,
+            now_ms,
+            max_skew_ms: settings.max_skew_ms,
+        });
+    }
+    Ok((request_time, request_ms))
 }
 
 /// Returns the decoded parameters in [`QUERY_NAMES`]. Refuses repeated ones, because

@@ -14,6 +14,8 @@ pub enum Scheme {
     HeaderV4,
     /// SigV4 in the query: a presigned URL.
     QueryV4,
+    /// SigV2 in the `Authorization` header.
+    HeaderV2,
     /// SigV2 in the query: a presigned URL of an old client.
     QueryV2,
     /// SigV4 in the fields of a POST form.
@@ -39,6 +41,7 @@ pub struct Verified {
     payload: Payload,
     /// Checks the signatures of chunks. `None` if they are not signed.
     signer: Option<ChunkSigner>,
+    has_lost_empty_length: bool,
 }
 
 impl Verified {
@@ -48,7 +51,22 @@ impl Verified {
         payload: &Payload,
         signer: Option<ChunkSigner>,
     ) -> Self {
-        Verified { access_key: access_key.to_owned(), signature, payload: payload.clone(), signer }
+        Verified {
+            access_key: access_key.to_owned(),
+            signature,
+            payload: payload.clone(),
+            signer,
+            has_lost_empty_length: false,
+        }
+    }
+
+    pub(crate) fn with_lost_empty_length(self) -> Self {
+        Self { has_lost_empty_length: true, ..self }
+    }
+
+    /// Returns whether the client signed `Content-Length: 0` and the header did not arrive.
+    pub fn has_lost_empty_length(&self) -> bool {
+        self.has_lost_empty_length
     }
 
     /// Returns the access key whose secret signed the request.
@@ -69,7 +87,7 @@ impl Verified {
     /// Returns whether the request is a presigned URL.
     pub fn is_presigned(&self) -> bool {
         match self.signature.scheme {
-            Scheme::HeaderV4 | Scheme::FormV4 | Scheme::FormV2 => false,
+            Scheme::HeaderV4 | Scheme::HeaderV2 | Scheme::FormV4 | Scheme::FormV2 => false,
             Scheme::QueryV4 | Scheme::QueryV2 => true,
         }
     }

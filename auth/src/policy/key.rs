@@ -22,7 +22,7 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 const MAX_KEYS_DEFAULT: u32 = 1000;
 
 /// Keys that never have a value.
-const ABSENT: [&str; 23] = [
+const ABSENT: [&str; 33] = [
     "aws:calledvia",
     "aws:calledviafirst",
     "aws:calledvialast",
@@ -40,12 +40,22 @@ const ABSENT: [&str; 23] = [
     "aws:sourceowner",
     "aws:sourcevpc",
     "aws:sourcevpce",
+    "aws:tagkeys",
     "aws:tokenissuetime",
     "aws:vpcsourceip",
     "s3:accessgrantsinstancearn",
     "s3:accesspointnetworkorigin",
+    "s3:annotation-prefix",
     "s3:dataaccesspointaccount",
     "s3:dataaccesspointarn",
+    "s3:deliverysourcearn",
+    "s3:destinationregion",
+    "s3:inventoryaccessibleoptionalfields",
+    "s3:isreplicationpauserequest",
+    "s3:logtype",
+    "s3:max-annotation-results",
+    "s3:resourcearnbeingauthorized",
+    "s3:x-amz-object-if-match",
 ];
 
 /// Families of keys with a tag's key at the end that never have a value.
@@ -186,6 +196,17 @@ pub(super) enum Values<'a> {
     TagKeys(&'a [(String, String)]),
 }
 
+impl Values<'_> {
+    /// Returns the steps of work that it takes to decode them and to read them once.
+    pub(super) fn steps(&self) -> usize {
+        2 * match self {
+            Self::One(Value::Text(text)) => text.len(),
+            Self::TagKeys(tags) => tags.iter().map(|(key, _)| key.len()).sum(),
+            Self::Missing | Self::One(_) => 0,
+        }
+    }
+}
+
 impl Key {
     /// Finds the key with this name. Case does not matter.
     pub(super) fn parse(name: &str) -> Option<Self> {
@@ -275,6 +296,11 @@ impl Key {
     /// not say these yet.
     pub(super) fn is_of_object(&self) -> bool {
         self.is_of_existing_object() || self.is_of_settings()
+    }
+
+    /// Returns whether the value can differ between the objects of one request.
+    pub(super) fn differs_by_object(&self) -> bool {
+        self.is_of_object() || self.fact == Fact::VersionId
     }
 
     fn is_of_existing_object(&self) -> bool {
@@ -420,13 +446,13 @@ impl Key {
             Fact::SourceAccount => Value::of_text(&source?.owner),
             Fact::Owner => Value::of_text(owner?),
             Fact::AuthType => Value::of_text(match conditions.signature?.scheme {
-                Scheme::HeaderV4 => "REST-HEADER",
+                Scheme::HeaderV4 | Scheme::HeaderV2 => "REST-HEADER",
                 Scheme::QueryV4 | Scheme::QueryV2 => "REST-QUERY-STRING",
                 Scheme::FormV4 | Scheme::FormV2 => "POST",
             }),
             Fact::SignatureVersion => Value::of_text(match conditions.signature?.scheme {
                 Scheme::HeaderV4 | Scheme::QueryV4 | Scheme::FormV4 => "AWS4-HMAC-SHA256",
-                Scheme::QueryV2 | Scheme::FormV2 => "AWS",
+                Scheme::HeaderV2 | Scheme::QueryV2 | Scheme::FormV2 => "AWS",
             }),
             Fact::SignatureAge => {
                 Value::Number(conditions.time_ms.saturating_sub(conditions.signature?.signed_ms?) as f64)

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use auth::{Conditions, Identity, Payload, Signature, Writing};
-use client::http::tls::TlsSession;
 use client::http::Sender;
+use client::http::tls::TlsSession;
 use http::header::{REFERER, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode};
@@ -73,7 +73,7 @@ impl Connection {
 }
 
 /// What handlers find out about a request for the access log of its bucket.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Findings {
     /// The size of the object in bytes.
     pub(crate) size: Option<u64>,
@@ -81,6 +81,8 @@ pub(crate) struct Findings {
     pub(crate) needed_acl: bool,
     /// What became of each key of DeleteObjects. Empty if the bucket has no access log.
     pub(crate) deleted: Vec<DeletedKey>,
+    /// The memory for their lines.
+    pub(crate) reserved: Option<Grant>,
     /// The key of a form.
     pub(crate) form_key: Option<KeyName>,
     /// The user who signed a form, and how.

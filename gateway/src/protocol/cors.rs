@@ -42,7 +42,7 @@ pub(crate) struct Question {
 pub(crate) fn read(root: &Element) -> Result<Vec<Rule>, S3Error> {
     let rules = root.children_named("CORSRule").map(read_rule).collect::<Result<Vec<_>, _>>()?;
     if rules.is_empty() || rules.len() > RULES_MAX || rules.len() != root.children.len() {
-        return Err(S3Error::malformed_xml());
+        return Err(root.needs(&format!("1 to {RULES_MAX} CORSRule elements and nothing else")));
     }
     Ok(rules)
 }
@@ -58,13 +58,13 @@ fn read_rule(element: &Element) -> Result<Rule, S3Error> {
             "AllowedOrigin" => rule.origins.push(text),
             "ExposeHeader" => rule.expose.push(text),
             "MaxAgeSeconds" => {
-                rule.max_age_s = Some(text.trim().parse().map_err(|_| S3Error::malformed_xml())?);
+                rule.max_age_s = Some(text.trim().parse().map_err(|_| child.needs("a number of seconds"))?);
             }
-            _ => return Err(S3Error::malformed_xml()),
+            _ => return Err(child.unexpected()),
         }
     }
     if rule.methods.is_empty() || rule.origins.is_empty() {
-        return Err(S3Error::malformed_xml());
+        return Err(element.needs("AllowedMethod and AllowedOrigin"));
     }
     if let Some(method) = rule.methods.iter().find(|method| !METHODS.contains(&method.as_str())) {
         let method = clip(method);
@@ -137,16 +137,18 @@ impl Question {
         if !rule.methods.contains(&self.method) || self.headers.len() > ASKED_HEADERS_MAX {
             return None;
         }
-        let origin = rule.origins.iter().find(|pattern| matches(pattern, &self.origin))?;
+        let origin = rule.origins.iter().find(|pattern| matcher(pattern)(&self.origin))?;
         let patterns: Vec<String> = rule.headers.iter().map(|name| name.to_ascii_lowercase()).collect();
-        let is_allowed = |name: &String| patterns.iter().any(|pattern| matches(pattern, name));
+        let matchers: Vec<_> = patterns.iter().map(|pattern| matcher(pattern)).collect();
+        let is_allowed = |name: &String| matchers.iter().any(|matches| matches(name));
         self.headers.iter().all(is_allowed).then_some(origin)
     }
 }
 
-/// Whether a text matches a pattern with at most one `*`.
-fn matches(pattern: &str, text: &str) -> bool {
-    match pattern.split_once('*') {
+/// Returns a function that tells whether a text matches a pattern with at most one `*`.
+fn matcher(pattern: &str) -> impl Fn(&str) -> bool {
+    let halves = pattern.split_once('*');
+    move |text| match halves {
         None => pattern == text,
         Some((begin, end)) => {
             text.len() >= begin.len() + end.len() && text.starts_with(begin) && text.ends_with(end)

@@ -121,12 +121,11 @@ impl S3Error {
             .with("BucketName", clip(name))
     }
 
-    /// 400 MalformedXML.
-    pub(crate) fn malformed_xml() -> Self {
-        Self::bad_request(
-            "MalformedXML",
-            "The XML you provided was not well-formed or did not validate against our published schema",
-        )
+    /// 400 MalformedXML. `reason` names the element and says what is wrong with it.
+    pub(crate) fn malformed_xml(reason: impl AsRef<str>) -> Self {
+        let message =
+            "The XML you provided was not well-formed or did not validate against our published schema";
+        Self::bad_request("MalformedXML", format!("{message}: {}", clip(reason.as_ref())))
     }
 
     /// 501 NotImplemented, with the name of the missing feature.
@@ -359,7 +358,7 @@ impl From<Rejection> for S3Error {
             // The client's `ETag` is added by the handler, which alone knows it.
             Rejection::InvalidPart { part, .. } => Self::bad_request(
                 "InvalidPart",
-                "One or more of the specified parts could not be found. The part may not have been uploaded, or the specified entity tag may not match the part's entity tag. All parts uploaded are kept.",
+                "One or more of the specified parts could not be found. The part may not have been uploaded, or the specified entity tag may not match the part's entity tag, or the specified checksum its checksum. All parts uploaded are kept.",
             )
             .with("PartNumber", part.to_string()),
             Rejection::InvalidPartOrder => Self::bad_request(

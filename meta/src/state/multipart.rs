@@ -175,32 +175,39 @@ pub(crate) fn complete(txn: &mut Txn<'_, '_>, command: &CompleteUpload) -> Resul
     };
     let settings = lock::settings_of_new(&bucket, upload.options.settings.clone(), txn.retention_ms)?;
     upload_usage::end(txn, &bucket, command.upload)?;
-    version::replace_current(txn, &bucket, &command.key, Cause::Complete, command.condition.clone(), |txn| {
-        let blocks = parts.iter().flat_map(|(_, row)| row.blocks.iter().copied());
-        let data = layout::store(txn, command.upload, blocks)?;
-        Ok(Some(KeyRow {
-            head: KeyHead {
-                size,
-                etag: completed.etag,
-                modified_ms: txn.now_ms,
-                owner: upload.owner.id.clone(),
-                storage_class: upload.storage_class,
-                checksum: upload.checksum,
-                version: None,
-            },
-            rest: KeyRest {
-                version,
-                write_id: command.upload,
-                replication: upload.replication,
-                attributes: upload.attributes.clone(),
-                checksums,
-                parts: part_runs(parts.iter().map(|(_, row)| row.size)),
-                data,
-                part_checksums: part_checksums(upload.checksum, &sums),
-                state: KeyState { settings, ..KeyState::default() },
-            },
-        }))
-    })?;
+    version::replace_current(
+        txn,
+        &bucket,
+        &command.key,
+        Cause::Complete,
+        command.condition.clone(),
+        |txn| {
+            let blocks = parts.iter().flat_map(|(_, row)| row.blocks.iter().copied());
+            let data = layout::store(txn, command.upload, blocks)?;
+            Ok(Some(KeyRow {
+                head: KeyHead {
+                    size,
+                    etag: completed.etag,
+                    modified_ms: txn.now_ms,
+                    owner: upload.owner.id.clone(),
+                    storage_class: upload.storage_class,
+                    checksum: upload.checksum,
+                    version: None,
+                },
+                rest: KeyRest {
+                    version,
+                    write_id: command.upload,
+                    replication: upload.replication,
+                    attributes: upload.attributes.clone(),
+                    checksums,
+                    parts: part_runs(parts.iter().map(|(_, row)| row.size)),
+                    data,
+                    part_checksums: part_checksums(upload.checksum, &sums),
+                    state: KeyState { settings, ..KeyState::default() },
+                },
+            }))
+        },
+    )?;
     let used = number_runs(parts.iter().map(|(part, _)| *part));
     work::queue(txn, Work::Parts { upload: command.upload, used })?;
     finish(txn, bucket.id, command.upload, upload, completed.clone())?;
@@ -300,12 +307,10 @@ fn choose<'a>(
     if named.etag != Some(row.etag) {
         return Err(Rejection::InvalidPart { part, actual: Some(row.etag) }.into());
     }
-    if let Some(checksum) = &named.checksum {
-        let stored = value_of(&row.checksums, checksum.algorithm);
-        if stored != Some(checksum.value.as_slice()) {
-            let computed = stored.map(|stored| STANDARD.encode(stored)).unwrap_or_default();
-            return Err(Rejection::ChecksumMismatch { algorithm: checksum.algorithm, computed }.into());
-        }
+    if let Some(checksum) = &named.checksum
+        && value_of(&row.checksums, checksum.algorithm) != Some(checksum.value.as_slice())
+    {
+        return Err(Rejection::InvalidPart { part, actual: Some(row.etag) }.into());
     }
     wanted.next();
     Ok(Some((part, row)))

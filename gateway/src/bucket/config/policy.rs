@@ -35,7 +35,13 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
 pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
     let info = context.fresh_bucket().await?.info;
     let body = read_whole(context, body, BODY_BYTES_MAX).await?;
-    let policy = Policy::parse(&body, info.source_name().as_str()).map_err(|error| {
+
+    // Thousands of actions with wildcards take milliseconds.
+    let (text, name) = (body.to_vec(), info.source_name().clone());
+    let parsed = platform::task::spawn_bulk(move || Policy::parse(&text, name.as_str())).await;
+    let parsed =
+        parsed.map_err(|_| S3Error::internal("The policy could not be checked. Please try again."))?;
+    let policy = parsed.map_err(|error| {
         let mut refusal = S3Error::from(error);
         if let Some(source) = &info.source {
             refusal.message +=
@@ -43,6 +49,7 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
         }
         refusal
     })?;
+
     check_users(context, &policy).await?;
     let (is_public, document) = (policy.is_public(), ByteBuf::from(body.to_vec()));
     let decide = move |bucket: &Bucket| {

@@ -111,6 +111,7 @@ def test_everything_comes_over(mirror, source, s3):
     assert (again["copied"], again["unchanged"]) == (0, 4)
 
 
+@pytest.mark.slow
 def test_a_killed_run_is_continued_without_doubles(mirror, command, source, s3):
     bucket = fresh_name()
     source.create_bucket(Bucket=bucket)

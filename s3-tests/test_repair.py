@@ -128,6 +128,19 @@ def test_one_damaged_replica_is_repaired_on_three_nodes(make_cluster):
 
 
 @pytest.mark.slow
+def test_two_damaged_replicas_are_repaired_from_the_third(make_cluster):
+    cluster, (a, b, _) = make_cluster(3)
+    lose_block(cluster, a, "x")
+    lose_block(cluster, b, "other")
+
+    def is_repaired():
+        check_all_keys(cluster)
+        return is_well(cluster) and is_whole_three_times(cluster)
+
+    wait_until("the repair", is_repaired, DEADLINE_S)
+
+
+@pytest.mark.slow
 def test_repair_keeps_the_last_good_copy(make_cluster):
     cluster, nodes = make_cluster(3)
     a = damage_until_noticed(cluster, nodes, "other", elsewhere="x")

@@ -232,6 +232,13 @@ impl Disk {
         BlockError::Unreadable
     }
 
+    /// Takes back the count of an error that a read-back has met. Read-backs meet the same bad sectors again and again,
+    /// and must not take the rest of the disk out of service.
+    pub(crate) fn discount_read_error(&self) {
+        let _ =
+            self.read_errors.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1));
+    }
+
     /// Checks that the disk is still there and still the same. It reads the identity from the medium, through a file
     /// opened for writing, to notice a disk that was pulled out, unmounted, replaced or remounted read-only.
     pub(crate) fn probe(&self) {

@@ -103,7 +103,11 @@ fn find_unreadable(
             }
             Err(BlockError::NoBlock(_)) => missing.push(local),
             // The reader has recorded the damage.
-            Err(BlockError::Corrupt(..) | BlockError::Unreadable) => unreadable.push(local),
+            Err(BlockError::Corrupt(..)) => unreadable.push(local),
+            Err(BlockError::Unreadable) => {
+                container.disk.discount_read_error();
+                unreadable.push(local);
+            }
             // Other errors say nothing about the block, and SCM must not take it for lost here.
             Err(error) => return Err(error),
         }

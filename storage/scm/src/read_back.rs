@@ -305,7 +305,8 @@ impl<R: Rows> Scene<'_, R> {
     pub(crate) fn has_last_copy(&self, id: ContainerId, row: &ContainerRow, datanode: DatanodeId) -> bool {
         let Some(result) = self.result(id, row) else { return false };
         let is_known = |replica: &ReplicaRow| {
-            result.has_read(replica.datanode) || self.standing(id, row, replica) == Standing::Gone
+            result.has_read(replica.datanode)
+                || matches!(self.standing(id, row, replica), Standing::Gone | Standing::Dead { .. })
         };
         row.valid().all(is_known)
             && row.valid().any(|replica| result.has_read(replica.datanode))

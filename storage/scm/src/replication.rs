@@ -123,7 +123,7 @@ impl<R: Rows> Scene<'_, R> {
     pub(crate) fn awaits_proof(&self, id: ContainerId, row: &ContainerRow) -> bool {
         let is_replaceable = |replica: &ReplicaRow| {
             replica.state == ReplicaState::Invalid
-                && self.stored(id, replica).is_some()
+                && (self.stored(id, replica).is_some() || self.has_disk_away(replica.datanode))
                 && self.fleet.liveness(self.config, replica.datanode, self.now_ns) != Liveness::Dead
         };
         row.replicas.iter().any(is_replaceable)
@@ -368,6 +368,19 @@ impl<R: Rows> Scene<'_, R> {
         row.valid().filter(is_healthy).collect()
     }
 
+    /// Whether a copy to a datanode may replace a file of the container, now or when a disk comes back.
+    fn may_overwrite_file(&self, id: ContainerId, row: &ContainerRow, datanode: DatanodeId) -> bool {
+        self.fleet.stored(datanode, id).is_some()
+            || (self.has_disk_away(datanode) && row.kept_on(datanode).is_some())
+    }
+
+    /// Whether a datanode has a disk that is out of service, and another one that can take copies.
+    fn has_disk_away(&self, datanode: DatanodeId) -> bool {
+        self.fleet.node(datanode).is_some_and(|node| {
+            node.disks.iter().any(|disk| disk.is_failed) && node.disks.iter().any(|disk| !disk.is_failed)
+        })
+    }
+
     /// Invalidates replicas of a container that is written to or being sealed, if their nodes are dead or have lost
     /// them. A replica on a node that still reports must remain.
     fn leave_out_dead(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
@@ -393,6 +406,8 @@ impl<R: Rows> Scene<'_, R> {
 
         let mut out = self.damaged_in_the_way(id, row);
         out.retain(|replica| self.may_give_up(id, row, replica.datanode, &healthy));
+        // One at a time, so that the other still serves what it can read.
+        out.truncate(1);
         out.extend(self.with_standing(id, row, Standing::Gone));
         (!out.is_empty()).then(|| self.invalidate(id, out.into_iter().map(ReplicaRow::life).collect()))
     }
@@ -405,8 +420,11 @@ impl<R: Rows> Scene<'_, R> {
             return damaged;
         }
         let tally = self.tally(id, row);
-        let has_enough = tally.healthy_anywhere >= replicas_wanted(row.replication).saturating_sub(1).max(1);
-        if has_enough && tally.copying == 0 && self.targets(row, 0).is_empty() { damaged } else { Vec::new() }
+        if tally.healthy_anywhere > 0 && tally.copying == 0 && self.targets(row, 0).is_empty() {
+            damaged
+        } else {
+            Vec::new()
+        }
     }
 
     fn with_standing<'b>(
@@ -604,7 +622,7 @@ impl<R: Rows> Scene<'_, R> {
         let mut targets = self.targets(row, bytes);
         // The copy overwrites what its target has of the container.
         targets.retain(|target| {
-            self.fleet.stored(target.id, id).is_none() || self.may_give_up(id, row, target.id, &[source])
+            !self.may_overwrite_file(id, row, target.id) || self.may_give_up(id, row, target.id, &[source])
         });
         // Prefer a new rack, then an idle node.
         let is_new_rack = |target: &Candidate| !target.rack.is_empty() && !racks.contains(&target.rack);

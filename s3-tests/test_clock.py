@@ -209,6 +209,16 @@ def test_a_clock_that_is_behind_shortens_no_lock(make_server, clock, behind):
     assert is_locked(s3, "late", late)
 
 
+def test_a_clock_far_behind_shortens_no_lock_after_a_month_off(make_server, clock):
+    server = make_server()
+    s3 = clock.restart(server, -30 * DAY)
+    make_locked(s3)
+    write_locked(s3, "old")
+    early = write_locked(clock.restart(server, RIGHT), "early")
+    late = write_locked(clock.restart(server, -10 * YEAR), "late")
+    assert late["ObjectLockRetainUntilDate"] >= early["ObjectLockRetainUntilDate"]
+
+
 @pytest.mark.parametrize("offset", [10 * YEAR, -10 * YEAR], ids=["ahead", "behind"])
 def test_a_running_server_follows_its_clock_there_and_back(make_server, clock, offset):
     def works():

@@ -191,7 +191,9 @@ pub(super) fn times_agree(file: &Metadata, object: &ObjectEntry, is_upload: bool
     let modified = i32::try_from(file.mtime_nsec()).ok().and_then(|ns| Timestamp::new(file.mtime(), ns).ok());
     let is_fetched = modified.is_some() && modified == time_of(stored_s, &object.etag);
     // A file that replaced another one can have an old `mtime`, but its `ctime` is new.
-    is_fetched || (is_upload && file.mtime().max(file.ctime()) < stored_s)
+    // A date in the future is from a wrong clock and proves nothing.
+    let is_past = stored_s <= (wire::clock::now_ms() / 1000) as i64;
+    is_fetched || (is_upload && is_past && file.mtime().max(file.ctime()) < stored_s)
 }
 
 /// Returns when an object was written, in seconds since 1970.

@@ -37,7 +37,10 @@ impl ClockRow {
         };
 
         let floor_ms = floor_ms.max(floors.time_ms);
-        let now_ms = stamp.wall_ms.max(floor_ms);
+        // The floor lags by every downtime that nobody has confirmed. While the clock is known to be far behind, the
+        // latest date counts, or a new retention could be over as soon as the clock is right.
+        let is_far_behind = floors.retention_ms > 0 && floors.time_ms >= floors.retention_ms;
+        let now_ms = stamp.wall_ms.max(if is_far_behind { floor_ms.max(seen_ms) } else { floor_ms });
         *self = Self::Times(Times { order_ms: order_ms.max(now_ms), floor_ms, seen_ms: seen_ms.max(now_ms) });
         now_ms
     }

@@ -158,7 +158,12 @@ impl Copier<'_> {
                 return Err(error);
             }
         };
-        Ok(self.target.complete_multipart_upload_with(bucket, key, &id, &sent, condition).await?)
+
+        let completed = self.target.complete_multipart_upload_with(bucket, key, &id, &sent, condition).await;
+        if completed.is_err() {
+            let _ = self.target.abort_multipart_upload(bucket, key, &id).await;
+        }
+        Ok(completed?)
     }
 
     /// Returns the headers that describe the copy: those of the object, its encryption and tags, and where it is from.

@@ -45,6 +45,14 @@ def test_a_blank_does_not_bypass_governance(s3, raw, locked):
     assert body_of(s3, locked, "k") == b"x"
 
 
+def test_one_keys_etag_does_not_count_for_the_next_key(s3, bucket):
+    etag = put(s3, bucket, "first", b"x")["ETag"]
+    put(s3, bucket, "second", b"x")
+    deny(s3, bucket, "s3:DeleteObject", {"Null": {"s3:if-match": "true"}})
+    s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "first", "ETag": etag}, {"Key": "second"}]})
+    assert keys_of(s3, bucket) == ["second"]
+
+
 def test_a_part_number_does_not_pass_a_write_once_policy(s3, raw, bucket):
     deny(s3, bucket, "s3:PutObject", WRITE_ONCE)
     put_by_upload(s3, bucket, "k", b"old", IfNoneMatch="*")

@@ -55,6 +55,14 @@ def test_a_bucket_under_localhost_is_missing_then_created_and_then_wins(raw, s3,
     assert body_of(s3, name, f"{bucket}/k") == b"hello"
 
 
+def test_a_virtual_host_under_localhost_never_reaches_another_bucket(raw, s3, bucket):
+    other = f"{bucket}.s3"
+    s3.create_bucket(Bucket=other)
+    assert raw.request("PUT", "/k", [], b"hello", host=f"{bucket}.s3.localhost").status == 200
+    assert body_of(s3, bucket, "k") == b"hello"
+    assert raw.request("DELETE", f"/{other}", host=f"{bucket}.storage.localhost").code == "NoSuchBucket"
+
+
 def test_a_missing_or_double_host_is_refused(raw, bucket):
     headers = raw.signed("GET", f"/{bucket}")
     without = [(name, value) for name, value in headers if name != "Host"]

@@ -22,7 +22,7 @@ use wire::names::BucketName;
 
 use crate::access::activity::{About, Answered};
 use crate::access::authentication::{Caller, Signed, authenticate};
-use crate::access::budget::UNCHARGED_BYTES;
+use crate::access::budget::{Grant, UNCHARGED_BYTES, guarded};
 use crate::access::gateway::Gateway;
 use crate::access::payer::Payer;
 use crate::access::request::{Connection, RequestContext};
@@ -140,12 +140,31 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
     response
 }
 
+/// Charges for a head with many headers or a long query, which takes much more memory than its text once it is parsed.
+fn charge_head(gateway: &Gateway, payer: &Payer, parts: &Parts) -> Result<Option<Grant>, S3Error> {
+    /// The bytes that a header takes in the maps of a request, without its value.
+    const HEADER_BYTES: usize = 256;
+
+    let bytes = HEADER_BYTES * parts.headers.len() + 2 * parts.uri.query().map_or(0, str::len);
+    if bytes <= 2 * UNCHARGED_BYTES {
+        return Ok(None);
+    }
+    let grant = gateway.document_memory.try_reserve(payer, bytes, bytes);
+    grant.map(Some).ok_or_else(|| S3Error::slow_down("too many large requests are open"))
+}
+
 /// Charges for a large answer until the client has read it. This cannot wait, because the answer is in memory already.
 fn charge_answer(gateway: &Gateway, payer: &Payer, response: &mut Response) -> Result<(), S3Error> {
+    let held = response.extensions_mut().remove::<Arc<Grant>>();
     if let ResponseBody::Whole(bytes) = response.body_mut()
         && bytes.len() > UNCHARGED_BYTES
     {
-        let charged = gateway.document_memory.try_charge(payer, std::mem::take(bytes));
+        // Finished work must not be refused for memory that its request already had.
+        let held = held.filter(|grant| grant.amount >= bytes.len());
+        let charged = match held {
+            Some(grant) => Some(guarded(std::mem::take(bytes), grant)),
+            None => gateway.document_memory.try_charge(payer, std::mem::take(bytes)),
+        };
         *bytes = charged.ok_or_else(|| S3Error::slow_down("too many answers have not been read yet"))?;
     }
     Ok(())
@@ -241,7 +260,8 @@ async fn handle(
         Ok((route, _)) if route.is_before_authentication => Caller::Anonymous(Payload::Unsigned),
         _ => authenticate(&gateway, connection.sender, Signed::Head(&parts, &target), received_ms).await?,
     };
-    *payer = Some(connection.charge(&caller, parts.uri.path())?);
+    let payer = payer.insert(connection.charge(&caller, parts.uri.path())?);
+    let _head_memory = charge_head(&gateway, payer, &parts)?;
     let (route, merged_headers) = found?;
     about.operation = Some(route.operation.name);
     about.user = caller.identity().cloned();
@@ -273,9 +293,12 @@ async fn handle(
         started_ns: wire::clock::steady_ns(),
         is_answered: false,
     };
-    let outcome = perform(route, &context, body).await;
+    let mut outcome = perform(route, &context, body).await;
     request.is_answered = true;
     context.found(|log| {
+        if let (Some(grant), Ok(response)) = (log.document.take(), &mut outcome) {
+            response.extensions_mut().insert(grant);
+        }
         if let Some((user, _)) = &log.form_user {
             request.about.user = Some(user.clone());
         }

@@ -4,8 +4,8 @@
 //! counts:
 //!
 //! 1. A name that no bucket can have, such as `s3`, is the server's.
-//! 2. The name of an existing bucket is that bucket's.
-//! 3. `BUCKET.s3.localhost` names the bucket `BUCKET`.
+//! 2. `BUCKET.s3.localhost` names the bucket `BUCKET`.
+//! 3. The name of an existing bucket is that bucket's. `BUCKET.OTHER.localhost` is never path style if `BUCKET` exists.
 //! 4. Any other name is the server's if the request makes sense in path style. Otherwise it names a missing bucket, which
 //!    the request may create.
 //!
@@ -48,13 +48,22 @@ pub(crate) async fn settle(gateway: &Gateway, parts: &mut Parts) -> Result<(), S
     let name = name.to_ascii_lowercase();
 
     let bucket = match (BucketName::new(&name), name.strip_suffix(".s3")) {
-        (Ok(name), _) if exists(gateway, &name).await? => return Ok(()),
         (_, Some(bucket)) => Some(bucket.to_owned()),
+        (Ok(name), None) if exists(gateway, &name).await? => return Ok(()),
+        // In path style, the key of such a request would name another bucket.
+        (_, None) if begins_with_bucket(gateway, &name).await? => return Ok(()),
         (Ok(_), None) if !fits_path_style(parts) => return Ok(()),
         (_, None) => None,
     };
     parts.extensions.insert(HostBucket(bucket));
     Ok(())
+}
+
+async fn begins_with_bucket(gateway: &Gateway, name: &str) -> Result<bool, CallError> {
+    match name.rsplit_once('.').and_then(|(front, _)| BucketName::new(front).ok()) {
+        Some(front) => exists(gateway, &front).await,
+        None => Ok(false),
+    }
 }
 
 async fn exists(gateway: &Gateway, name: &BucketName) -> Result<bool, CallError> {

@@ -300,7 +300,7 @@ impl Key {
 
     /// Returns whether the value can differ between the objects of one request.
     pub(super) fn differs_by_object(&self) -> bool {
-        self.is_of_object() || self.fact == Fact::VersionId
+        self.is_of_object() || matches!(self.fact, Fact::VersionId | Fact::IfMatch | Fact::IfNoneMatch)
     }
 
     fn is_of_existing_object(&self) -> bool {

@@ -69,7 +69,7 @@ impl Policy {
     }
 
     /// Returns the same policy for the questions of one request about this many keys. The questions may differ only in
-    /// action, key, version and object. Conditions on anything else are evaluated once, and all keys share a limit of work.
+    /// action, key, version, ETag and object. Conditions on anything else are evaluated once, and all keys share a limit of work.
     #[must_use]
     pub fn for_batch(&self, keys: usize) -> Self {
         Self { batch: Some(Arc::new(Mutex::new(Batch::new(keys)))), ..self.clone() }

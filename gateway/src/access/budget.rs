@@ -77,7 +77,7 @@ pub(crate) struct Grant {
     budget: Arc<Budget>,
     pub(crate) user: String,
     group: Option<u8>,
-    amount: usize,
+    pub(crate) amount: usize,
     /// Whether this is the ample amount.
     pub(crate) is_ample: bool,
 }
@@ -153,7 +153,9 @@ impl Budget {
         // A request for more than the whole budget could never be granted.
         let amount = if is_ample { ample } else { least.min(self.amount) };
         // An account's only request gets its least amount if that much is free, even if it exceeds the share.
-        let is_only = of_account == 0 && amount <= free;
+        // But a large one must not take the last of a budget that others use.
+        let may_exceed = free == self.amount || amount <= self.amount.div_ceil(8);
+        let is_only = of_account == 0 && amount <= free && may_exceed;
         if !is_ample && !is_only && !leaves(of_account + of_group, amount, parts) {
             return None;
         }

@@ -30,7 +30,8 @@ impl Payer {
     /// Returns the payer of a request for `path` that `user` signed and that came from `address`.
     pub(super) fn signed(user: &str, scheme: Scheme, path: &str, address: Option<IpAddr>) -> Self {
         if matches!(scheme, Scheme::QueryV4 | Scheme::QueryV2) {
-            Self::in_group(user, path)
+            // A signature is valid for every spelling of its path.
+            Self::in_group(user, percent_encoding::percent_decode_str(path).collect::<Vec<u8>>())
         } else if matches!(scheme, Scheme::FormV4 | Scheme::FormV2) {
             Self::in_group(user, address.map(network_of))
         } else {

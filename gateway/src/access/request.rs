@@ -83,6 +83,8 @@ pub(crate) struct Findings {
     pub(crate) deleted: Vec<DeletedKey>,
     /// The memory for their lines.
     pub(crate) reserved: Option<Grant>,
+    /// The memory for the request's document or listing, which also pays for the answer.
+    pub(crate) document: Option<Arc<Grant>>,
     /// The key of a form.
     pub(crate) form_key: Option<KeyName>,
     /// The user who signed a form, and how.
@@ -309,15 +311,17 @@ impl RequestContext {
     }
 
     /// Waits for the memory to read or write a document. A small one needs no grant.
-    pub(crate) async fn reserve_document(&self, bytes: usize) -> Result<Option<Grant>, S3Error> {
+    pub(crate) async fn reserve_document(&self, bytes: usize) -> Result<Option<Arc<Grant>>, S3Error> {
         if bytes <= UNCHARGED_BYTES {
             return Ok(None);
         }
-        self.gateway.document_memory.reserve(&self.payer(), bytes, bytes).await.map(Some)
+        let grant = Arc::new(self.gateway.document_memory.reserve(&self.payer(), bytes, bytes).await?);
+        self.found(|found| found.document = Some(grant.clone()));
+        Ok(Some(grant))
     }
 
-    /// Waits for the memory to make a listing. The finished answer is charged by its real size (see `dispatch`).
-    pub(crate) async fn reserve_listing(&self, entries_max: u32) -> Result<Option<Grant>, S3Error> {
+    /// Waits for the memory to make a listing.
+    pub(crate) async fn reserve_listing(&self, entries_max: u32) -> Result<Option<Arc<Grant>>, S3Error> {
         self.reserve_document(entries_max as usize * LISTED_ENTRY_BYTES).await
     }
 

@@ -602,7 +602,7 @@ pub(crate) struct BlockRow {
     /// Bytes of the whole block.
     pub(crate) length: u64,
     /// Raft index of the command that committed it. A late repeat of that command is answered with it and the
-    /// time in the version's place.
+    /// times.
     pub(crate) committed_index: u64,
     pub(crate) committed_ms: UnixMs,
     /// The key for which the owner wrote the block, or for which the owning upload was created. None once the
@@ -612,6 +612,9 @@ pub(crate) struct BlockRow {
     /// space compared with the data, because a block is either large or the only one of its key.
     #[serde(default)]
     pub(crate) key: Option<KeyName>,
+    /// The time in the place of the committed version, if this is not `committed_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) order_ms: Option<UnixMs>,
 }
 
 /// A further owner of a block: the bucket and key of a copy.

@@ -33,7 +33,7 @@ pub(crate) fn own(
     bucket: &Bucket,
     key: &KeyName,
 ) -> Result<(), StoreError> {
-    let committed_ms = txn.key_version(bucket).at(txn.now_ms).time_ms;
+    let order_ms = txn.key_version(bucket).order_ms;
     for entry in entries {
         let row = BlockRow {
             state: BlockState::Owned,
@@ -42,7 +42,8 @@ pub(crate) fn own(
             references: 1,
             length: entry.block_length,
             committed_index: txn.index,
-            committed_ms,
+            committed_ms: txn.now_ms,
+            order_ms,
             key: Some(key.clone()),
         };
         txn.put(BLOCK, &entry.block.to_row_key(), &row)?;
@@ -117,6 +118,7 @@ pub(crate) fn free_lent(txn: &mut Txn<'_, '_>, block: BlockId) -> Result<(), Sto
         length: 0,
         committed_index: 0,
         committed_ms: 0,
+        order_ms: None,
         key: None,
     };
     txn.put(BLOCK, &block.to_row_key(), &row)?;

@@ -141,7 +141,7 @@ pub(crate) fn commit_part(txn: &mut Txn<'_, '_>, command: CommitPart) -> Result<
     if let Some(old) = old {
         deletion::release_blocks(txn, command.upload, &old.blocks)?;
     }
-    Ok(Reply::Committed(KeyCommitted { version: txn.version(), modified_ms: txn.now_ms }))
+    Ok(Reply::Committed(KeyCommitted { version: txn.key_version(&bucket), modified_ms: txn.now_ms }))
 }
 
 pub(crate) fn complete(txn: &mut Txn<'_, '_>, command: &CompleteUpload) -> Result<Reply, Stop> {

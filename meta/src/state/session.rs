@@ -131,7 +131,7 @@ pub(crate) fn earlier_success(
 ) -> Result<Option<Reply>, StoreError> {
     let row = rows.row::<BlockRow>(BLOCK, &block.to_row_key())?;
     Ok(row.filter(|row| row.owner == write_id).map(|row| {
-        let version = VersionId { index: row.committed_index, ordinal: 0, order_ms: None };
+        let version = VersionId { index: row.committed_index, ordinal: 0, order_ms: row.order_ms };
         Reply::Committed(KeyCommitted { version, modified_ms: row.committed_ms })
     }))
 }

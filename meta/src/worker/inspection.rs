@@ -264,6 +264,7 @@ mod tests {
             length: LIST_BYTES / 2,
             committed_index: 1,
             committed_ms: 1,
+            order_ms: None,
             key: None,
         }
     }

@@ -126,6 +126,9 @@ impl FreshDirectory {
         prefix.push(".");
         let above = directory(place);
         fs::create_dir_all(above).with_context(|| format!("create directory {}", above.display()))?;
+
+        // The temporary name is shortened, so a name that is too long would otherwise fail only at the end.
+        place.try_exists().with_context(|| format!("create a directory in {}", above.display()))?;
         let part = tempfile::Builder::new()
             .prefix(&prefix)
             .permissions(Permissions::from_mode(0o700))

@@ -59,7 +59,10 @@ def test_a_server_runs_as_any_user():
 @pytest.mark.skipif(not shutil.which("dpkg-deb"), reason="dpkg-deb is missing")
 def test_a_debian_package_is_whole(tmp_path):
     root = tmp_path / "root"
-    xtask = ["cargo", "xtask", "package", "--binary", servers.binary(), "--out", str(tmp_path)]
+    # Cargo would build xtask once more, with other features.
+    built = pathlib.Path(servers.binary()).with_name("xtask")
+    xtask = [built] if built.exists() else ["cargo", "xtask"]
+    xtask += ["package", "--binary", servers.binary(), "--out", str(tmp_path)]
     quick = os.environ | {"DPKG_DEB_COMPRESSOR_TYPE": "none"}
     package = subprocess.run(xtask, env=quick, check=True, capture_output=True, text=True).stdout.split()[-1]
     subprocess.run(["dpkg-deb", "-x", package, root], check=True)

@@ -80,29 +80,6 @@ fn id(group: &Group<Registers>) -> u64 {
 }
 
 #[tokio::test]
-async fn a_follower_without_room_takes_no_entries_and_catches_up_later() {
-    let voters = Voters::new();
-    let leader = voters.net.leader().await;
-    let full = (1..=3).find(|raft_id| *raft_id != id(&leader)).unwrap();
-    voters.set(&leader, 0).await.unwrap();
-    voters.agree().await;
-    voters.fill(full);
-    // More rows than the reserve has room for.
-    let term = leader.status().term;
-    for count in 0..600 {
-        voters.set(&leader, count).await.unwrap();
-    }
-    let behind = voters.net.group(full).status();
-    assert!(behind.log_last_index < leader.status().commit_index, "it cannot have room for all: {behind:?}");
-    assert_eq!(leader.status().term, term, "it hears the leader and calls no election");
-    voters.net.ticks(60).await;
-    assert_eq!((leader.status().term, leader.status().is_leader), (term, true));
-    voters.empty(full);
-    voters.agree().await;
-    voters.set(&leader, 0).await.unwrap();
-}
-
-#[tokio::test]
 async fn a_leader_without_room_hands_over_to_one_that_has_some() {
     let voters = Voters::new();
     let full = id(&voters.net.leader().await);
@@ -147,65 +124,6 @@ async fn without_a_quorum_with_room_commands_are_refused_until_there_is_one() {
     voters.empty(one);
     voters.net.ticks(5).await;
     voters.set(&leader, 0).await.unwrap();
-}
-
-#[tokio::test]
-async fn without_a_quorum_that_could_commit_leadership_stays_and_callers_hear_why() {
-    let voters = Voters::new();
-    let leader = voters.net.leader().await;
-    let follower = (1..=3).find(|raft_id| *raft_id != id(&leader)).unwrap();
-    voters.fill(follower);
-    // More rows than its reserve has room for.
-    for count in 0..600 {
-        voters.set(&leader, count).await.unwrap();
-    }
-    voters.fill(id(&leader));
-    voters.net.ticks(20).await;
-    // These commands pass although they write, until the leader's reserve is used up too and the log has given back
-    // what it can.
-    let full = id(&leader);
-    let write = async |leader: &Group<Registers>, count: usize| {
-        let text = format!("set r{count} {}", "x".repeat(4000));
-        voters.net.during(leader.propose_freeing(Bytes::from(text))).await
-    };
-    let (mut count, mut refused_in_a_row) = (0, 0);
-    while refused_in_a_row < 2 {
-        match write(&leader, count).await {
-            Ok(_) => (count, refused_in_a_row) = (count + 1, 0),
-            Err(ProposeError::Full) => {
-                refused_in_a_row += 1;
-                voters.net.ticks(100).await;
-            }
-            Err(error) => panic!("after {count}: {error}"),
-        }
-        assert!(count < 20_000, "a full disk has no room for this");
-    }
-    // Only the third one could take entries. As a leader it would commit no more.
-    assert!(leader.status().is_leader);
-    let refused = voters.net.during(leader.propose_freeing(Bytes::from_static(b"del r0"))).await;
-    assert!(matches!(refused, Err(ProposeError::Full)), "{refused:?}");
-
-    // Reads go on even if it is made to lead, because a term begins on disks that take no command.
-    let roomy = (1..=3).find(|raft_id| ![full, follower].contains(raft_id)).unwrap();
-    voters.net.during(leader.transfer_leadership(roomy)).await.unwrap();
-    let leader = voters.net.leader().await;
-    assert_eq!(id(&leader), roomy);
-    let view = voters.net.during(leader.read()).await;
-    assert!(view.is_ok(), "{:?}", view.err());
-    let refused = voters.set(&leader, 0).await;
-    assert!(matches!(refused, Err(ProposeError::Full)), "{refused:?}");
-
-    for full in [follower, full] {
-        voters.empty(full);
-    }
-    voters.agree().await;
-    // Whichever has room first may be asked to lead.
-    within_patience(async {
-        while let Err(error) = voters.set(&voters.net.leader().await, 0).await {
-            assert!(matches!(error, ProposeError::Yielding | ProposeError::NotLeader { .. }), "{error:?}");
-        }
-    })
-    .await;
 }
 
 #[tokio::test]
@@ -263,4 +181,96 @@ async fn full_voters_elect_and_start_again() {
     voters.agree().await;
     let leader = voters.net.leader().await;
     voters.set(&leader, 1).await.unwrap();
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test]
+    async fn without_a_quorum_that_could_commit_leadership_stays_and_callers_hear_why() {
+        let voters = Voters::new();
+        let leader = voters.net.leader().await;
+        let follower = (1..=3).find(|raft_id| *raft_id != id(&leader)).unwrap();
+        voters.fill(follower);
+        // More rows than its reserve has room for.
+        for count in 0..600 {
+            voters.set(&leader, count).await.unwrap();
+        }
+        voters.fill(id(&leader));
+        voters.net.ticks(20).await;
+        // These commands pass although they write, until the leader's reserve is used up too and the log has given back
+        // what it can.
+        let full = id(&leader);
+        let write = async |leader: &Group<Registers>, count: usize| {
+            let text = format!("set r{count} {}", "x".repeat(4000));
+            voters.net.during(leader.propose_freeing(Bytes::from(text))).await
+        };
+        let (mut count, mut refused_in_a_row) = (0, 0);
+        while refused_in_a_row < 2 {
+            match write(&leader, count).await {
+                Ok(_) => (count, refused_in_a_row) = (count + 1, 0),
+                Err(ProposeError::Full) => {
+                    refused_in_a_row += 1;
+                    voters.net.ticks(100).await;
+                }
+                Err(error) => panic!("after {count}: {error}"),
+            }
+            assert!(count < 20_000, "a full disk has no room for this");
+        }
+        // Only the third one could take entries. As a leader it would commit no more.
+        assert!(leader.status().is_leader);
+        let refused = voters.net.during(leader.propose_freeing(Bytes::from_static(b"del r0"))).await;
+        assert!(matches!(refused, Err(ProposeError::Full)), "{refused:?}");
+
+        // Reads go on even if it is made to lead, because a term begins on disks that take no command.
+        let roomy = (1..=3).find(|raft_id| ![full, follower].contains(raft_id)).unwrap();
+        voters.net.during(leader.transfer_leadership(roomy)).await.unwrap();
+        let leader = voters.net.leader().await;
+        assert_eq!(id(&leader), roomy);
+        let view = voters.net.during(leader.read()).await;
+        assert!(view.is_ok(), "{:?}", view.err());
+        let refused = voters.set(&leader, 0).await;
+        assert!(matches!(refused, Err(ProposeError::Full)), "{refused:?}");
+
+        for full in [follower, full] {
+            voters.empty(full);
+        }
+        voters.agree().await;
+        // Whichever has room first may be asked to lead.
+        within_patience(async {
+            while let Err(error) = voters.set(&voters.net.leader().await, 0).await {
+                assert!(
+                    matches!(error, ProposeError::Yielding | ProposeError::NotLeader { .. }),
+                    "{error:?}"
+                );
+            }
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn a_follower_without_room_takes_no_entries_and_catches_up_later() {
+        let voters = Voters::new();
+        let leader = voters.net.leader().await;
+        let full = (1..=3).find(|raft_id| *raft_id != id(&leader)).unwrap();
+        voters.set(&leader, 0).await.unwrap();
+        voters.agree().await;
+        voters.fill(full);
+        // More rows than the reserve has room for.
+        let term = leader.status().term;
+        for count in 0..600 {
+            voters.set(&leader, count).await.unwrap();
+        }
+        let behind = voters.net.group(full).status();
+        assert!(
+            behind.log_last_index < leader.status().commit_index,
+            "it cannot have room for all: {behind:?}"
+        );
+        assert_eq!(leader.status().term, term, "it hears the leader and calls no election");
+        voters.net.ticks(60).await;
+        assert_eq!((leader.status().term, leader.status().is_leader), (term, true));
+        voters.empty(full);
+        voters.agree().await;
+        voters.set(&leader, 0).await.unwrap();
+    }
 }

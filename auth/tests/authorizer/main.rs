@@ -507,62 +507,69 @@ fn layer(verdict: Verdict) -> String {
     format!("{is_allowed} by {}", kind.split('(').next().unwrap())
 }
 
-#[test]
-fn the_authorizer_agrees_with_the_reference() {
-    let questions: usize = std::env::var("QUESTIONS").map_or(20_000, |count| count.parse().unwrap());
-    let mut dice = Dice(1);
-    let mut answers = [0; 3];
-    let mut needed_object = 0;
-    let mut decided: BTreeMap<String, usize> = BTreeMap::new();
-    for operator in [TEXT, NUMERIC, DATE, ARN, ADDRESS, &["Bool", "Null"]].concat() {
-        decided.insert(operator.to_owned(), 0);
-    }
-    for rule in ["IfExists", "ForAnyValue", "ForAllValues"] {
-        decided.insert(rule.to_owned(), 0);
-    }
-    for number in 0..questions {
-        let case = Case::draw(&mut dice);
-        let verdict = case.ask(true);
-        let answer = match verdict {
-            Verdict::Allowed(_) => Answer::Allowed,
-            Verdict::Denied(Reason::Statement(_)) => Answer::ExplicitlyDenied,
-            Verdict::Denied(_) | Verdict::NeedsObject => Answer::ImplicitlyDenied,
-        };
-        let expected = reference::decide(&case.request, &case.bucket);
-        assert_eq!(
-            answer, expected,
-            "question {number}: {verdict:?}\n{:#?}\n{:#?}",
-            case.request, case.bucket
-        );
-        match case.ask(false) {
-            Verdict::NeedsObject => needed_object += 1,
-            early => assert_eq!(
-                matches!(early, Verdict::Allowed(_)),
-                answer == Answer::Allowed,
-                "question {number} without the object: {early:?}\n{:#?}\n{:#?}",
-                case.request,
-                case.bucket
-            ),
+mod slow {
+    use super::*;
+
+    #[test]
+    fn the_authorizer_agrees_with_the_reference() {
+        let questions: usize = std::env::var("QUESTIONS").map_or(20_000, |count| count.parse().unwrap());
+        let mut dice = Dice(1);
+        let mut answers = [0; 3];
+        let mut needed_object = 0;
+        let mut decided: BTreeMap<String, usize> = BTreeMap::new();
+        for operator in [TEXT, NUMERIC, DATE, ARN, ADDRESS, &["Bool", "Null"]].concat() {
+            decided.insert(operator.to_owned(), 0);
         }
-        answers[answer as usize] += 1;
-        *decided.entry(layer(verdict)).or_default() += 1;
-        if number % SAMPLE != 0 {
-            continue;
+        for rule in ["IfExists", "ForAnyValue", "ForAllValues"] {
+            decided.insert(rule.to_owned(), 0);
         }
-        for operator in case.deciding_operators() {
-            let parts = ["IfExists", "ForAnyValue", "ForAllValues"];
-            for part in parts.into_iter().filter(|part| operator.contains(part)) {
-                *decided.entry(part.to_owned()).or_default() += SAMPLE;
+        for number in 0..questions {
+            let case = Case::draw(&mut dice);
+            let verdict = case.ask(true);
+            let answer = match verdict {
+                Verdict::Allowed(_) => Answer::Allowed,
+                Verdict::Denied(Reason::Statement(_)) => Answer::ExplicitlyDenied,
+                Verdict::Denied(_) | Verdict::NeedsObject => Answer::ImplicitlyDenied,
+            };
+            let expected = reference::decide(&case.request, &case.bucket);
+            assert_eq!(
+                answer, expected,
+                "question {number}: {verdict:?}\n{:#?}\n{:#?}",
+                case.request, case.bucket
+            );
+            match case.ask(false) {
+                Verdict::NeedsObject => needed_object += 1,
+                early => assert_eq!(
+                    matches!(early, Verdict::Allowed(_)),
+                    answer == Answer::Allowed,
+                    "question {number} without the object: {early:?}\n{:#?}\n{:#?}",
+                    case.request,
+                    case.bucket
+                ),
             }
-            let plain = operator.rsplit(':').next().unwrap().trim_end_matches("IfExists").to_owned();
-            *decided.entry(plain).or_default() += SAMPLE;
+            answers[answer as usize] += 1;
+            *decided.entry(layer(verdict)).or_default() += 1;
+            if number % SAMPLE != 0 {
+                continue;
+            }
+            for operator in case.deciding_operators() {
+                let parts = ["IfExists", "ForAnyValue", "ForAllValues"];
+                for part in parts.into_iter().filter(|part| operator.contains(part)) {
+                    *decided.entry(part.to_owned()).or_default() += SAMPLE;
+                }
+                let plain = operator.rsplit(':').next().unwrap().trim_end_matches("IfExists").to_owned();
+                *decided.entry(plain).or_default() += SAMPLE;
+            }
         }
-    }
-    println!("answers: {answers:?}, without the object undecided: {needed_object}\n{decided:#?}");
-    let [allowed, denied, _] = answers;
-    assert!(allowed * 4 >= questions && denied * 4 >= questions, "{answers:?}");
-    assert_eq!(decided.len(), 27 + 3 + 11, "a kind of rule never decides: {decided:#?}");
-    for (rule, count) in decided {
-        assert!(count * 1_000_000 >= DECIDED_MIN * questions, "{rule} decides only {count} of {questions}");
+        println!("answers: {answers:?}, without the object undecided: {needed_object}\n{decided:#?}");
+        let [allowed, denied, _] = answers;
+        assert!(allowed * 4 >= questions && denied * 4 >= questions, "{answers:?}");
+        assert_eq!(decided.len(), 27 + 3 + 11, "a kind of rule never decides: {decided:#?}");
+        for (rule, count) in decided {
+            assert!(
+                count * 1_000_000 >= DECIDED_MIN * questions,
+                "{rule} decides only {count} of {questions}"
+            );
+        }
     }
 }

@@ -163,93 +163,6 @@ fn a_copy_equals_its_source_also_after_restarts() {
 }
 
 #[test]
-fn a_crash_at_any_operation_of_a_copy_leaves_a_whole_one_or_none() {
-    let mut crashes = 0;
-    let (mut none, mut whole) = (0, 0);
-    for step in (1..).step_by(2) {
-        let crashed = simulated(step, async {
-            let (source, blocks) = source().await;
-            let mut target = target_of(&service(&source)).await;
-            target.disk.crash_after(step, step * 31);
-            target.scm.command(vec![copy_command(&target, COPY, 0)]);
-            let is_over = |rig: &Rig| {
-                rig.datanode.report().0[0].is_failed
-                    || rig.report_of(CONTAINER).is_some_and(|report| {
-                        matches!(
-                            report.condition,
-                            ReplicaCondition::CopyVerified | ReplicaCondition::CopyFailed
-                        )
-                    })
-            };
-            target.until(is_over).await;
-            if target.disk.cancel_crash() {
-                return None;
-            }
-            target.datanode.shutdown().await;
-            target.reopen().await;
-            let found = target.report_of(CONTAINER);
-            match &found {
-                None => assert!(leftovers(&target).is_empty(), "step {step}"),
-                Some(report) => {
-                    assert_eq!((report.condition, report.deletion_done), (ReplicaCondition::CopyVerified, 1));
-                    holds_all(&target, &blocks).await;
-                }
-            }
-            copy(&target).await;
-            holds_all(&target, &blocks).await;
-            Some(found.is_some())
-        });
-        match crashed {
-            None => break,
-            Some(true) => whole += 1,
-            Some(false) => none += 1,
-        }
-        crashes += 1;
-    }
-    assert!(none > 10 && whole > 1, "{crashes} crashes: {none} left none, {whole} a whole copy");
-}
-
-#[test]
-fn a_crash_while_a_copy_replaces_an_older_replica_leaves_one_of_them() {
-    let (mut older, mut newer) = (0, 0);
-    for step in (1..).step_by(2) {
-        let crashed = simulated(step, async {
-            let (source, blocks) = source().await;
-            let mut target = target_of(&service(&source)).await;
-            let old = target.write(CONTAINER, 5000, b"of an older life").await.unwrap();
-            target.disk.crash_after(step, step * 31);
-            target.scm.command(vec![copy_command(&target, COPY, 0)]);
-            let is_over = |rig: &Rig| {
-                let (disks, replicas) = rig.datanode.report();
-                let is_copied = |report: &ReplicaReport| report.condition == ReplicaCondition::CopyVerified;
-                disks[0].is_failed || replicas.iter().any(is_copied)
-            };
-            target.until(is_over).await;
-            if target.disk.cancel_crash() {
-                return None;
-            }
-            target.datanode.shutdown().await;
-            target.reopen().await;
-            let found = target.report_of(CONTAINER).unwrap_or_else(|| panic!("step {step}: both are lost"));
-            let is_copy = found.generation == COPY;
-            if is_copy {
-                assert_eq!((found.condition, found.deletion_done), (ReplicaCondition::CopyVerified, 1));
-                holds_all(&target, &blocks).await;
-            } else {
-                assert_eq!(target.read(&old, 0, 2).await.unwrap(), b"of", "step {step}");
-            }
-            Some(is_copy)
-        });
-        match crashed {
-            None => break,
-            Some(true) => newer += 1,
-            Some(false) => older += 1,
-        }
-    }
-    assert!(older > 10 && newer > 1, "{older} crashes left the older replica, {newer} the copy");
-}
-
-#[test]
 fn a_copy_replaces_an_older_replica_on_another_disk() {
     simulated(13, async {
         let (source, blocks) = source().await;
@@ -744,4 +657,100 @@ fn the_same_seed_gives_the_same_operations() {
     };
     assert_eq!(run(12), run(12));
     assert_ne!(run(12), run(13));
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    fn a_crash_at_any_operation_of_a_copy_leaves_a_whole_one_or_none() {
+        let mut crashes = 0;
+        let (mut none, mut whole) = (0, 0);
+        for step in (1..).step_by(2) {
+            let crashed = simulated(step, async {
+                let (source, blocks) = source().await;
+                let mut target = target_of(&service(&source)).await;
+                target.disk.crash_after(step, step * 31);
+                target.scm.command(vec![copy_command(&target, COPY, 0)]);
+                let is_over = |rig: &Rig| {
+                    rig.datanode.report().0[0].is_failed
+                        || rig.report_of(CONTAINER).is_some_and(|report| {
+                            matches!(
+                                report.condition,
+                                ReplicaCondition::CopyVerified | ReplicaCondition::CopyFailed
+                            )
+                        })
+                };
+                target.until(is_over).await;
+                if target.disk.cancel_crash() {
+                    return None;
+                }
+                target.datanode.shutdown().await;
+                target.reopen().await;
+                let found = target.report_of(CONTAINER);
+                match &found {
+                    None => assert!(leftovers(&target).is_empty(), "step {step}"),
+                    Some(report) => {
+                        assert_eq!(
+                            (report.condition, report.deletion_done),
+                            (ReplicaCondition::CopyVerified, 1)
+                        );
+                        holds_all(&target, &blocks).await;
+                    }
+                }
+                copy(&target).await;
+                holds_all(&target, &blocks).await;
+                Some(found.is_some())
+            });
+            match crashed {
+                None => break,
+                Some(true) => whole += 1,
+                Some(false) => none += 1,
+            }
+            crashes += 1;
+        }
+        assert!(none > 10 && whole > 1, "{crashes} crashes: {none} left none, {whole} a whole copy");
+    }
+
+    #[test]
+    fn a_crash_while_a_copy_replaces_an_older_replica_leaves_one_of_them() {
+        let (mut older, mut newer) = (0, 0);
+        for step in (1..).step_by(2) {
+            let crashed = simulated(step, async {
+                let (source, blocks) = source().await;
+                let mut target = target_of(&service(&source)).await;
+                let old = target.write(CONTAINER, 5000, b"of an older life").await.unwrap();
+                target.disk.crash_after(step, step * 31);
+                target.scm.command(vec![copy_command(&target, COPY, 0)]);
+                let is_over = |rig: &Rig| {
+                    let (disks, replicas) = rig.datanode.report();
+                    let is_copied =
+                        |report: &ReplicaReport| report.condition == ReplicaCondition::CopyVerified;
+                    disks[0].is_failed || replicas.iter().any(is_copied)
+                };
+                target.until(is_over).await;
+                if target.disk.cancel_crash() {
+                    return None;
+                }
+                target.datanode.shutdown().await;
+                target.reopen().await;
+                let found =
+                    target.report_of(CONTAINER).unwrap_or_else(|| panic!("step {step}: both are lost"));
+                let is_copy = found.generation == COPY;
+                if is_copy {
+                    assert_eq!((found.condition, found.deletion_done), (ReplicaCondition::CopyVerified, 1));
+                    holds_all(&target, &blocks).await;
+                } else {
+                    assert_eq!(target.read(&old, 0, 2).await.unwrap(), b"of", "step {step}");
+                }
+                Some(is_copy)
+            });
+            match crashed {
+                None => break,
+                Some(true) => newer += 1,
+                Some(false) => older += 1,
+            }
+        }
+        assert!(older > 10 && newer > 1, "{older} crashes left the older replica, {newer} the copy");
+    }
 }

@@ -162,6 +162,13 @@ async fn deletions_go_on_after_the_index_was_lost() {
     };
     rig.command(1, delete(1, 0)).await;
     rig.until(|rig| rig.datanode.report().1[0].deletion_done == 1).await;
+    // Without the index, only the hole says that the block was deleted. It is punched after the report.
+    let deleted = pattern(1, 50_000);
+    rig.until(|rig| {
+        let file = rig.disk.contents("0000000000000001.container").unwrap();
+        !file.windows(deleted.len()).any(|bytes| bytes == &deleted[..])
+    })
+    .await;
     rig.datanode.shutdown().await;
     rig.disk.kill();
     rig.disk.damage("index.redb", 0, &[0; 64]);

@@ -850,27 +850,35 @@ fn what_a_copy_was_to_replace_goes_though_the_copy_never_began() {
     run(steps.to_vec());
 }
 
-/// Checks that the model notices planted bugs. If it missed these, its silence would prove nothing.
-#[cfg(debug_assertions)]
-#[test]
-fn planted_bugs_are_caught() {
-    use proptest::strategy::ValueTree;
+mod slow {
+    use super::*;
 
-    const CASES_MAX: usize = 200;
-    let bugs =
-        ["degraded_stays_valid", "copy_from_unsealed", "copy_without_verify", "last_valid_marked_invalid"];
-    let missed: Vec<&str> = bugs
-        .into_iter()
-        .filter(|bug| {
-            wire::planted::switch(Some(bug));
-            let mut runner = proptest::test_runner::TestRunner::deterministic();
-            let is_caught = (0..CASES_MAX).any(|_| {
-                let steps = steps().new_tree(&mut runner).unwrap().current();
-                std::panic::catch_unwind(|| run(steps)).is_err()
-            });
-            wire::planted::switch(None);
-            !is_caught
-        })
-        .collect();
-    assert_eq!(missed, [""; 0], "not caught within {CASES_MAX} runs");
+    /// Checks that the model notices planted bugs. If it missed these, its silence would prove nothing.
+    #[cfg(debug_assertions)]
+    #[test]
+    fn planted_bugs_are_caught() {
+        use proptest::strategy::ValueTree;
+
+        const CASES_MAX: usize = 200;
+        let bugs = [
+            "degraded_stays_valid",
+            "copy_from_unsealed",
+            "copy_without_verify",
+            "last_valid_marked_invalid",
+        ];
+        let missed: Vec<&str> = bugs
+            .into_iter()
+            .filter(|bug| {
+                wire::planted::switch(Some(bug));
+                let mut runner = proptest::test_runner::TestRunner::deterministic();
+                let is_caught = (0..CASES_MAX).any(|_| {
+                    let steps = steps().new_tree(&mut runner).unwrap().current();
+                    std::panic::catch_unwind(|| run(steps)).is_err()
+                });
+                wire::planted::switch(None);
+                !is_caught
+            })
+            .collect();
+        assert_eq!(missed, [""; 0], "not caught within {CASES_MAX} runs");
+    }
 }

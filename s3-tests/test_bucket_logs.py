@@ -274,6 +274,7 @@ def test_a_bucket_can_log_into_itself_without_an_end(s3, target):
     assert all(line["operation"] != "REST.PUT.OBJECT" for line in lines(s3, target))
 
 
+@pytest.mark.slow
 def test_slow_uploads_of_a_user_do_not_hold_up_the_logs_of_others(make_server):
     server = make_server(config={"s3": {"body_memory": "8MiB"}}).start()
     s3, alt = client_of(server), client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY)

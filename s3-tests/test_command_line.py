@@ -225,6 +225,7 @@ def test_a_move_loses_nothing(run, s3, bucket, tmp_path, data_dir):
 
 
 @pytest.mark.parametrize("length", [1000, PART + 1])
+@pytest.mark.slow
 def test_a_file_that_keeps_changing_is_not_taken_for_stored(s3, bucket, tmp_path, client_environment, length):
     log = tmp_path / "log"
     log.write_bytes(bytes(length))

@@ -103,6 +103,7 @@ def count_failed(server, bodies):
 
 @pytest.mark.timeout(120 + 10 * CASES)
 @pytest.mark.parametrize("name", ["om/state.redb", "scm/state.redb", INDEX])
+@pytest.mark.slow
 def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name):
     original, bodies = killed
     outcomes = collections.Counter()

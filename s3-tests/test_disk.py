@@ -34,6 +34,7 @@ def small_disk(directory, size):
         subprocess.run(["umount", "--lazy", str(directory)], check=True)
 
 
+@pytest.mark.slow
 def test_a_full_disk_refuses_writes_and_recovers(make_server, tmp_path):
     with small_disk(tmp_path / "disk", 512 * MIB) as disk:
         sizes = merged(SMALL_SIZES, {"datanode": {"reserve": "8MiB"}, "scm": {"container_size": "32MiB"}})
@@ -192,6 +193,7 @@ def test_lifecycle_rules_free_space_on_a_full_disk(make_server, tmp_path):
         server.kill()
 
 
+@pytest.mark.slow
 def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(make_server, tmp_path):
     with small_disk(tmp_path / "disk", 500 * MIB) as disk:
         server = make_server(directory=disk / "server").start()

@@ -5,6 +5,8 @@ import resource
 import statistics
 import time
 
+import pytest
+
 from harness.clients import client_of
 from harness.flood import Flood
 from harness.raw import Connection, head_bytes
@@ -62,6 +64,7 @@ def p99(times):
     return statistics.quantiles(times, n=100)[98]
 
 
+@pytest.mark.slow
 def test_a_flood_from_one_address_is_not_noticed_at_others(make_server):
     with open_files(1024):
         server = make_server().start()

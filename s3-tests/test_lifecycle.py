@@ -196,6 +196,7 @@ def test_only_what_a_rule_names_expires(hasty):
     wait_until("another one to expire", lambda: keys_of(s3, bucket) == kept)
 
 
+@pytest.mark.slow
 def test_a_versioned_object_is_hidden_and_its_versions_are_kept_by_number(hasty):
     s3, bucket = make_bucket(hasty, "Enabled")
     for body in (b"1", b"2", b"3", b"4"):
@@ -214,6 +215,7 @@ def test_a_versioned_object_is_hidden_and_its_versions_are_kept_by_number(hasty)
     s3.delete_bucket(Bucket=bucket)
 
 
+@pytest.mark.slow
 def test_a_delete_marker_above_a_version_stays(hasty):
     s3, bucket = make_bucket(hasty, "Enabled")
     put(s3, bucket, "hidden", b"x")
@@ -224,6 +226,7 @@ def test_a_delete_marker_above_a_version_stays(hasty):
     assert keys_of(s3, bucket) == []
 
 
+@pytest.mark.slow
 def test_locked_versions_stay_until_they_are_free(hasty):
     s3, bucket = make_bucket(hasty, ObjectLockEnabledForBucket=True)
     held = put(s3, bucket, "k", b"held", ObjectLockLegalHoldStatus="ON")["VersionId"]
@@ -235,6 +238,7 @@ def test_locked_versions_stay_until_they_are_free(hasty):
     wait_until("the other one to go", lambda: versions_of(s3, bucket) == (etags(b"current"), 0))
 
 
+@pytest.mark.slow
 def test_unfinished_uploads_are_aborted(hasty):
     s3, bucket = make_bucket(hasty)
     uploads = {key: s3.create_multipart_upload(Bucket=bucket, Key=key)["UploadId"] for key in ("a/1", "b/1")}
@@ -245,6 +249,7 @@ def test_unfinished_uploads_are_aborted(hasty):
     assert refusal(s3.list_parts, Bucket=bucket, Key="a/1", UploadId=uploads["a/1"]) == (404, "NoSuchUpload")
 
 
+@pytest.mark.slow
 def test_versions_move_to_other_storage_classes_and_stay_the_same(hasty):
     s3, bucket = make_bucket(hasty, "Enabled")
     body = bytes(128 << 10)
@@ -273,6 +278,7 @@ def test_versions_move_to_other_storage_classes_and_stay_the_same(hasty):
     wait_until("the status to tell it", lambda: moved() == (number + 2, size + 2 * len(body) + 1))
 
 
+@pytest.mark.slow
 def test_operators_pause_rules_over_a_restart(make_server):
     server = make_server(SHORT_DAYS).start()
     s3, bucket = make_bucket(server)
@@ -290,6 +296,7 @@ def test_operators_pause_rules_over_a_restart(make_server):
     wait_until("the object to expire", lambda: keys_of(s3, bucket) == [])
 
 
+@pytest.mark.slow
 def test_a_pause_stops_what_is_under_way(make_server):
     server = make_server(SHORT_DAYS).start()
     s3, bucket = make_bucket(server)
@@ -306,6 +313,7 @@ def test_a_pause_stops_what_is_under_way(make_server):
     wait_until("the rest to expire", lambda: keys_of(s3, bucket) == [])
 
 
+@pytest.mark.slow
 def test_a_restart_in_the_middle_loses_nothing(make_server):
     server = make_server(SHORT_DAYS).start()
     s3, bucket = make_bucket(server, "Enabled")
@@ -328,6 +336,7 @@ def operate(server, *words):
     return done.stdout
 
 
+@pytest.mark.slow
 def test_operators_see_what_rules_would_remove_and_what_they_removed(hasty, tmp_path):
     s3, bucket = make_bucket(hasty)
     for number in range(5):

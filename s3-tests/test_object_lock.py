@@ -88,6 +88,7 @@ def test_nothing_deletes_a_locked_version(s3, locked, name):
         assert refusal(s3.head_object, Bucket=locked, **named)[0] == 404
 
 
+@pytest.mark.slow
 def test_a_retention_ends_at_its_time(s3, locked):
     until = after(seconds=4)
     for mode in ("GOVERNANCE", "COMPLIANCE"):
@@ -305,6 +306,7 @@ def test_a_bypass_without_a_lock_changes_nothing(s3, bucket):
     assert keys_of(s3, bucket) == []
 
 
+@pytest.mark.slow
 def test_a_lock_that_ended_in_a_jump_of_the_clock_holds_until_an_operator_confirms_the_time(make_server):
     def has_warned():
         return any("om confirm-time" in problem["action"] for problem in problems(server))

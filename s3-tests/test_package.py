@@ -57,6 +57,7 @@ def test_a_server_runs_as_any_user():
 
 
 @pytest.mark.skipif(not shutil.which("dpkg-deb"), reason="dpkg-deb is missing")
+@pytest.mark.slow
 def test_a_debian_package_is_whole(tmp_path):
     root = tmp_path / "root"
     # Cargo would build xtask once more, with other features.

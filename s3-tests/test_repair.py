@@ -81,8 +81,8 @@ def lose_block(cluster, node, key):
     wait_until("the datanode's start", node.is_ready, DEADLINE_S)
 
 
-def damage_until_noticed(cluster, nodes, key, elsewhere=None):
-    """Damages `key` on one node and the key `elsewhere` on the others, and reads `key`. Returns that node.
+def damage_until_noticed(cluster, nodes, key, elsewhere=None, others=2):
+    """Damages `key` on one node and the key `elsewhere` on `others` more, and reads `key`. Returns that node.
 
     Each node is tried in turn, because a reader meets only the replica that it asks first.
     """
@@ -90,7 +90,7 @@ def damage_until_noticed(cluster, nodes, key, elsewhere=None):
 
     def try_next():
         node = next(turns)
-        places = [place_of(cluster, other, elsewhere) for other in nodes if elsewhere and other is not node]
+        places = [place_of(cluster, other, elsewhere) for other in nodes if elsewhere and other is not node][:others]
         places.append(place_of(cluster, node, key))
         for place in places:
             flip(*place)
@@ -129,15 +129,10 @@ def test_one_damaged_replica_is_repaired_on_three_nodes(make_cluster):
 
 @pytest.mark.slow
 def test_two_damaged_replicas_are_repaired_from_the_third(make_cluster):
-    cluster, (a, b, _) = make_cluster(3)
-    lose_block(cluster, a, "x")
-    lose_block(cluster, b, "other")
-
-    def is_repaired():
-        check_all_keys(cluster)
-        return is_well(cluster) and is_whole_three_times(cluster)
-
-    wait_until("the repair", is_repaired, DEADLINE_S)
+    cluster, nodes = make_cluster(3)
+    damage_until_noticed(cluster, nodes, "other", elsewhere="x", others=1)
+    wait_until("the repair", lambda: is_well(cluster) and is_whole_three_times(cluster), DEADLINE_S)
+    check_all_keys(cluster)
 
 
 @pytest.mark.slow

@@ -134,6 +134,7 @@ def test_a_killed_run_is_continued(sync, s3, bucket, tmp_path, client_environmen
     assert content(tmp_path / "back") == content(tmp_path / "tree")
 
 
+@pytest.mark.slow
 def test_a_long_upload_is_continued(sync, s3, bucket, tmp_path):
     data = pattern(2 * PART + 12345)
     (tmp_path / "tree").mkdir()
@@ -152,6 +153,7 @@ def test_a_long_upload_is_continued(sync, s3, bucket, tmp_path):
     assert left == [of_others] and ours not in left
 
 
+@pytest.mark.slow
 def test_a_long_download_is_continued_and_verified(sync, s3, bucket, tmp_path):
     data = pattern(PART + 12345)
     etag = s3.put_object(Bucket=bucket, Key="long", Body=data)["ETag"].strip('"')

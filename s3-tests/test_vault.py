@@ -121,6 +121,7 @@ class Slow(StandIn):
                 time.sleep(0.1)
 
 
+@pytest.mark.slow
 def test_clients_do_not_wait_for_a_slow_vault(make_server, tmp_path):
     token_file = tmp_path / "token"
     token_file.write_text(TOKEN)

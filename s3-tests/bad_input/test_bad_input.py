@@ -39,6 +39,7 @@ def test_bad_input(server, raw, s3, bucket, row):
     assert server.is_alive()
 
 
+@pytest.mark.slow
 def test_half_a_head_is_not_waited_for_forever(server, s3):
     """Clients that never finish a request's head ("slow loris") are cut off, and others are served meanwhile."""
     slow = [Connection(server.address) for _ in range(50)]

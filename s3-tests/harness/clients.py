@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import struct
 import uuid
 
 import boto3
@@ -104,4 +105,4 @@ def body_of(s3, bucket, key, **arguments):
 def pattern(length, seed=0):
     """Returns bytes that vary with the offset, so that shifted or repeated data is noticed."""
     numbers = range(seed * 1_000_003, seed * 1_000_003 + length // 8 + 1)
-    return b"".join(number.to_bytes(8, "big") for number in numbers)[:length]
+    return struct.pack(f">{len(numbers)}Q", *numbers)[:length]

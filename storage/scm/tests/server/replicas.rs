@@ -498,3 +498,35 @@ async fn a_dead_node_with_the_last_copy_of_a_block_keeps_it_even_if_it_is_forgot
     assert_eq!(fleet.held[&(dead, container.0)].generation, Generation(1));
     fleet.cluster.scm.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn no_copy_replaces_the_last_copy_of_a_block_on_a_disk_that_is_out_of_service() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::open(dir.path(), 3).await;
+    let (container, _) = fleet.closed(1).await;
+    let away = (1, container.0);
+    fleet.with_failed_disk = vec![1];
+    fleet.held.get_mut(&away).unwrap().condition = ReplicaCondition::Lost;
+    for other in [2, 3] {
+        fleet.held.get_mut(&(other, container.0)).unwrap().unreadable = vec![LocalId(1)];
+    }
+
+    // A copy to the node's other disk would have a newer generation, and so replace the file that comes back.
+    fleet.until(container, |details| valid_on(details) == [2, 3]).await;
+    for _ in 0..100 {
+        fleet.beat().await;
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    }
+    assert_eq!(fleet.held[&away].generation, Generation(1));
+
+    // The disk comes back, and the other two get the block from it.
+    fleet.with_failed_disk.clear();
+    fleet.held.get_mut(&away).unwrap().condition = ReplicaCondition::Whole;
+    let is_repaired = |details: &ContainerDetails| {
+        let copies = details.replicas.iter().filter(|replica| replica.generation != Generation(1));
+        is_whole_on(details, &[1, 2, 3]) && copies.count() == 2
+    };
+    fleet.until(container, is_repaired).await;
+    assert!(fleet.held.values().all(|replica| replica.unreadable.is_empty()), "{:?}", fleet.held);
+    fleet.cluster.scm.shutdown().await;
+}

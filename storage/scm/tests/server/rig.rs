@@ -79,10 +79,20 @@ impl Cluster {
         incarnation: u64,
         replicas: Vec<ReplicaReport>,
     ) -> HeartbeatReply {
+        self.heartbeat_with_disks(number, incarnation, replicas, vec![disk()]).await
+    }
+
+    async fn heartbeat_with_disks(
+        &self,
+        number: u128,
+        incarnation: u64,
+        replicas: Vec<ReplicaReport>,
+        disks: Vec<DiskReport>,
+    ) -> HeartbeatReply {
         let heartbeat = Heartbeat {
             datanode: DatanodeId(Uuid::from_u128(number)),
             incarnation,
-            disks: vec![disk()],
+            disks,
             replicas,
             is_urgent: false,
             now_ms: 0,
@@ -186,6 +196,8 @@ pub(crate) struct Fleet {
     pub(crate) cluster: Cluster,
     pub(crate) held: Held,
     pub(crate) silent: Vec<u128>,
+    /// Datanodes that report a second disk, which is out of service.
+    pub(crate) with_failed_disk: Vec<u128>,
     pub(crate) count: u128,
 }
 
@@ -195,7 +207,7 @@ impl Fleet {
         for number in 1..=count {
             cluster.register(number, 1).await;
         }
-        Self { cluster, held: Held::new(), silent: Vec::new(), count }
+        Self { cluster, held: Held::new(), silent: Vec::new(), with_failed_disk: Vec::new(), count }
     }
 
     /// Answers as OM that block 1 is live in each container that SCM asks for.
@@ -222,7 +234,11 @@ impl Fleet {
                 .filter(|(key, _)| key.0 == number)
                 .map(|(_, report)| report.clone())
                 .collect();
-            let mut reply = self.cluster.heartbeat(number, 1, reports.clone()).await;
+            let mut disks = vec![disk()];
+            if self.with_failed_disk.contains(&number) {
+                disks.push(DiskReport { path: "disk1".to_owned(), is_failed: true, ..disk() });
+            }
+            let mut reply = self.cluster.heartbeat_with_disks(number, 1, reports.clone(), disks).await;
             if reply.register_again {
                 let mut registration = registration(CLUSTER, number, 1);
                 registration.replicas = reports;

@@ -14,6 +14,7 @@
 //! `test` is for each change. It needs neither root nor a browser, and none of its tests may depend on timing.
 //!
 //! Everything uses the dev build. Its debug assertions are worth more here than speed, and all parts share its crates.
+//! Only the simulator of a full run is optimised.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -59,8 +60,11 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut
     let build = || {
         let profile = if arguments.release { Profile::Release } else { Profile::Dev };
         let tests = if with_rust { rust_tests::build(workspace)? } else { Vec::new() };
-        let simulator =
-            if with_rust { workspace.build_program("sim", Profile::Dev)? } else { PathBuf::new() };
+        let simulator = match (with_rust, arguments.full) {
+            (false, _) => PathBuf::new(),
+            (true, false) => workspace.build_program("sim", Profile::Dev)?,
+            (true, true) => workspace.build_fast_simulator()?,
+        };
         Ok(Programs { tests, server: workspace.build_server(profile)?, simulator })
     };
     let Some(programs) = stages.prepare("build", build) else { return };

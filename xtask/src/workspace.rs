@@ -111,6 +111,13 @@ impl Workspace {
         Ok(self.target.join(directory).join(name))
     }
 
+    /// Builds the optimised simulator and returns its path. It pays for its build after a few dozen seeds.
+    pub(crate) fn build_fast_simulator(&self) -> Result<PathBuf> {
+        process::run(self.cargo().args(["build", "--package", "sim", "--profile", "sim"]))
+            .context("build the simulator")?;
+        Ok(self.target("sim/sim"))
+    }
+
     /// Returns `given`, or the path of a fresh build.
     pub(crate) fn given_or_built(&self, given: Option<&Path>, profile: Profile) -> Result<PathBuf> {
         match given {

@@ -15,6 +15,8 @@ from harness import server as servers
 from harness.clients import client_of, fresh_name, set_versioning
 from harness.raw import Raw
 
+pytest_plugins = ["harness.browser"]
+
 
 def pytest_collection_modifyitems(config, items):
     """Deselects the tests that need a single server process if the tests run against a cluster."""

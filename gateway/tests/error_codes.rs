@@ -44,7 +44,7 @@ fn collect(directory: &Path, found: &mut Vec<(String, String)>) {
 fn every_code_is_explained() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut texts = Vec::new();
-    for source in ["gateway/src", "auth/src"] {
+    for source in ["gateway/src", "lib/auth/src"] {
         collect(&root.join(source), &mut texts);
     }
     let page = fs::read_to_string(root.join("docs/error-codes.md")).unwrap();

@@ -6,7 +6,7 @@ import urllib.request
 
 import pytest
 
-from clients.running import read_tree, run, tree
+from harness.running import read_tree, run, tree
 from harness.clients import fresh_name, keys_of, pattern, put
 from harness.raw import exchange, head_bytes
 from harness.waiting import wait_until

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clients.running import read_tree, run, tree
+from harness.running import read_tree, run, tree
 from harness import server as servers
 from harness.clients import fresh_name, pattern, put, refusal
 

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from clients.running import read_tree, run, tree
+from harness.running import read_tree, run, tree
 from harness.clients import fresh_name, keys_of, pattern, set_versioning
 
 pytestmark = pytest.mark.clients

@@ -10,7 +10,7 @@ import subprocess
 
 import pytest
 
-from clients.running import run
+from harness.running import run
 from harness.clients import fresh_name
 
 SOURCES = pathlib.Path(__file__).parent

@@ -10,7 +10,7 @@ import urllib.request
 
 import pytest
 
-from clients.running import read_tree, run, tree
+from harness.running import read_tree, run, tree
 from harness.clients import keys_of, pattern
 from harness.ports import free_ports
 from harness.waiting import wait_until

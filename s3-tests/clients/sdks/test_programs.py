@@ -5,7 +5,7 @@ import sqlite3
 
 import pytest
 
-from clients.running import read_tree, run, tree
+from harness.running import read_tree, run, tree
 from harness.clients import fresh_name, keys_of, pattern, refusal
 
 FILES = {"empty": b"", "deep/ü b+%.txt": b"x", "big.bin": pattern(20 << 20)}

@@ -8,7 +8,7 @@ import urllib.request
 
 import pytest
 
-from clients.running import read_tree, run, tree
+from harness.running import read_tree, run, tree
 from harness.clients import body_of, keys_of, pattern, put
 
 BIG = pattern(12 << 20)

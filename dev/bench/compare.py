@@ -1,0 +1,734 @@
+#!/usr/bin/env python3
+"""Measures Ferrozone beside nginx (WebDAV PUT) and other object stores on one machine, in one run, and prints a Markdown report.
+
+    dev/bench/compare.py                          the whole table, about fifteen minutes
+    dev/bench/compare.py --sizes 4KiB --duration 5s
+    dev/bench/compare.py --minio PATH --seaweedfs PATH --garage PATH --plot compare.svg
+
+A cell is one operation, object size and number of connections. For each cell the servers are started and stopped in
+turn, each with a fresh directory on the same loop-mounted ext4 volume, so that neither inherits the other's page cache,
+backlog or files. The load comes from `ferrozone bench`. The same run measures the limits of the machine: MD5 and
+SHA-256 on one core, and sequential writes with fdatasync on the volume.
+
+They do not do the same work: nginx never syncs and keeps no checksums, no metadata and no second copy of a name. It
+shows what the machine's network stack and file system allow. The other stores run as they come, so the report says what
+each has made durable when it answers.
+
+Needs Linux, Python 3, a build by `cargo build --profile dist`, and root to mount the volume and to install nginx.
+Without root it prints a warning and uses a plain directory. It stops only processes that it started.
+"""
+
+import argparse
+import atexit
+import datetime
+import functools
+import hashlib
+import json
+import os
+import pathlib
+import platform
+import re
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.error
+import urllib.request
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+MIB = 1 << 20
+GIB = 1 << 30
+
+# Size of the volume. 64 connections can write 256 MiB each, together 16 GiB, before the first object is committed. The
+# rest is for the file system and containers.
+VOLUME_BYTES = 19 * GIB
+# Maximum number of bytes that a cell writes, so that they fit on the volume even if nothing is deleted.
+CELL_BYTES_MAX = 16 * GIB
+# Maximum total size of a cell's distinct objects. After that, keys are overwritten.
+SPACE_BYTES = GIB
+BASELINE_BYTES = 2 * GIB
+DIGEST_BYTES = 512 * MIB
+START_SECONDS = 30
+STOP_SECONDS = 60
+
+# Garage takes only keys of this form.
+ACCESS_KEY, SECRET_KEY = "GK" + "b" * 24, "c" * 64
+
+DURABILITY = {
+    "ferrozone": "fdatasync of data and of the Raft log before every answer",
+    "nginx": "none: writes stay in the page cache, it never syncs",
+    "minio": "fdatasync of an object's files before the answer, but not of their names",
+    "seaweedfs": "none, as it comes",
+    "garage": "none, as it comes (`data_fsync` and `metadata_fsync` are off)",
+}
+
+
+# Marks around the part of docs/benchmarks.md that this program writes.
+MARK_BEGIN = "<!-- written by dev/bench/compare.py from here -->"
+MARK_END = "<!-- to here -->"
+
+def say(text):
+    print(text, file=sys.stderr, flush=True)
+
+
+def parse_size(text):
+    match = re.fullmatch(r"(\d+)\s*(B|KiB|MiB|GiB)?", text)
+    if not match:
+        raise argparse.ArgumentTypeError(f"{text!r} is no size; write 4KiB or 1MiB")
+    return int(match[1]) * {None: 1, "B": 1, "KiB": 1 << 10, "MiB": MIB, "GiB": GIB}[match[2]]
+
+
+def show_size(size):
+    for unit, name in ((GIB, "GiB"), (MIB, "MiB"), (1 << 10, "KiB")):
+        if size >= unit and size % unit == 0:
+            return f"{size // unit} {name}"
+    return f"{size} B"
+
+
+def free_port():
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return probe.getsockname()[1]
+
+
+# --- Where the bytes go ------------------------------------------------------------------------------------------------
+
+
+class Volume:
+    """A loop-mounted ext4 file system, or a plain directory where mounting is impossible."""
+
+    def __init__(self, base):
+        self.base = pathlib.Path(tempfile.mkdtemp(prefix="ferrozone-compare-", dir=base))
+        self.path = self.base / "volume"
+        self.path.mkdir()
+        self.mounted = False
+        atexit.register(self.remove)
+        free = shutil.disk_usage(self.base).free
+        if free < VOLUME_BYTES + GIB:
+            say(f"warning: only {free / GIB:.0f} GiB are free; the 256 MiB cells may fill the disk")
+        try:
+            self.mount()
+            self.kind = "loop-mounted ext4"
+        except (OSError, subprocess.CalledProcessError) as error:
+            detail = getattr(error, "stderr", None) or error
+            say(f"warning: no loop-mounted volume ({str(detail).strip()}); a plain directory is used instead")
+            self.kind = "plain directory"
+
+    def mount(self):
+        image = self.base / "image"
+        with open(image, "wb") as file:
+            file.truncate(VOLUME_BYTES)
+        # Initialise everything now. Otherwise the kernel would do it later, during a measurement.
+        extended = "lazy_itable_init=0,lazy_journal_init=0"
+        run = dict(check=True, capture_output=True, text=True)
+        subprocess.run(["mkfs.ext4", "-q", "-F", "-m", "0", "-E", extended, str(image)], **run)
+        subprocess.run(["mount", "-o", "loop,noatime", str(image), str(self.path)], **run)
+        self.mounted = True
+
+    def directory(self, name):
+        """Returns a new, empty directory."""
+        path = self.path / name
+        shutil.rmtree(path, ignore_errors=True)
+        path.mkdir()
+        return path
+
+    def settle(self):
+        """Writes out dirty pages and frees unused space of the image, so that they do not disturb the next cell."""
+        os.sync()
+        if self.mounted:
+            subprocess.run(["fstrim", str(self.path)], check=False, capture_output=True)
+
+    def remove(self):
+        if self.mounted:
+            subprocess.run(["umount", str(self.path)], check=False)
+            self.mounted = os.path.ismount(self.path)
+        if not self.mounted:
+            shutil.rmtree(self.base, ignore_errors=True)
+        else:
+            say(f"warning: {self.path} is still mounted")
+
+
+# --- The servers -------------------------------------------------------------------------------------------------------
+
+
+class Server:
+    """A server process, started for one cell."""
+
+    def __init__(self, name, directory, command, port, ready, environment=None):
+        self.name = name
+        self.port = port
+        self.log = open(directory.parent / f"{name}.log", "ab")
+        environment = {**os.environ, **(environment or {})}
+        self.process = subprocess.Popen(command, stdout=self.log, stderr=self.log, env=environment)
+        atexit.register(self.stop)
+        self.wait_until(ready)
+
+    def wait_until(self, ready):
+        deadline = time.monotonic() + START_SECONDS
+        while time.monotonic() < deadline:
+            if self.process.poll() is not None:
+                raise RuntimeError(f"{self.name} ended with code {self.process.returncode}:\n{self.tail()}")
+            if ready():
+                return
+            time.sleep(0.05)
+        self.stop()
+        raise RuntimeError(f"{self.name} was not ready within {START_SECONDS} s:\n{self.tail()}")
+
+    def tail(self):
+        self.log.flush()
+        with open(self.log.name, "rb") as file:
+            return file.read()[-2000:].decode(errors="replace")
+
+    def pids(self):
+        """Returns the ids of the process and its children."""
+        pid = self.process.pid
+        with open(f"/proc/{pid}/task/{pid}/children") as file:
+            return [pid, *map(int, file.read().split())]
+
+    def resident_mib(self):
+        total = 0
+        for pid in self.pids():
+            with open(f"/proc/{pid}/status") as file:
+                total += sum(int(line.split()[1]) for line in file if line.startswith("VmHWM:"))
+        return total / 1024
+
+    def stop(self):
+        atexit.unregister(self.stop)
+        if self.process.poll() is None:
+            self.process.terminate()
+            try:
+                self.process.wait(STOP_SECONDS)
+            except subprocess.TimeoutExpired:
+                say(f"warning: {self.name} did not stop within {STOP_SECONDS} s and is killed")
+                self.process.kill()
+                self.process.wait()
+        self.log.close()
+
+
+def listens(port):
+    try:
+        socket.create_connection(("127.0.0.1", port), 1).close()
+        return True
+    except OSError:
+        return False
+
+
+def answers(url):
+    try:
+        with urllib.request.urlopen(url, timeout=2) as response:
+            return response.status == 200
+    except (OSError, urllib.error.URLError):
+        return False
+
+
+def start_ferrozone(volume, binary):
+    directory = volume.directory("ferrozone")
+    port, admin_port = free_port(), free_port()
+    command = [str(binary), "server", str(directory)]
+    command += ["--s3-addr", f"127.0.0.1:{port}", "--admin-addr", f"127.0.0.1:{admin_port}"]
+    environment = {
+        "FERROZONE_ROOT_USER": ACCESS_KEY,
+        "FERROZONE_ROOT_PASSWORD": SECRET_KEY,
+        # Free the space of overwritten objects during the run, as nginx does.
+        "FERROZONE_OM__DELETE_GRACE": "1s",
+        "FERROZONE_OM__DELETION_INTERVAL": "1s",
+        "FERROZONE_LOG": "warn",
+    }
+    ready = lambda: answers(f"http://127.0.0.1:{admin_port}/healthz/ready")
+    return Server("ferrozone", directory, command, port, ready, environment)
+
+
+NGINX_CONF = """
+daemon off;
+user {user};
+worker_processes 2;
+pid {dir}/pid;
+error_log {dir}/error.log warn;
+events {{ worker_connections 1024; }}
+http {{
+    access_log off;
+    sendfile on;
+    tcp_nopush on;
+    tcp_nodelay on;
+    keepalive_timeout 600s;
+    keepalive_requests 1000000000;
+    client_max_body_size 0;
+    client_body_temp_path {dir}/body;
+    proxy_temp_path {dir}/proxy;
+    fastcgi_temp_path {dir}/fastcgi;
+    uwsgi_temp_path {dir}/uwsgi;
+    scgi_temp_path {dir}/scgi;
+    server {{
+        listen 127.0.0.1:{port} backlog=1024;
+        root {dir}/www;
+        location / {{
+            dav_methods PUT DELETE MKCOL;
+            create_full_put_path on;
+        }}
+    }}
+}}
+"""
+
+
+def start_nginx(volume, binary):
+    directory = volume.directory("nginx")
+    (directory / "www").mkdir()
+    port = free_port()
+    user = "root" if os.geteuid() == 0 else "nobody"
+    configuration = directory / "nginx.conf"
+    configuration.write_text(NGINX_CONF.format(dir=directory, port=port, user=user))
+    command = [str(binary), "-e", str(directory / "error.log"), "-c", str(configuration)]
+    return Server("nginx", directory, command, port, lambda: listens(port))
+
+
+def start_minio(volume, binary):
+    directory = volume.directory("minio")
+    port = free_port()
+    command = [str(binary), "server", str(directory), "--address", f"127.0.0.1:{port}"]
+    command += ["--console-address", f"127.0.0.1:{free_port()}"]
+    environment = {"MINIO_ROOT_USER": ACCESS_KEY, "MINIO_ROOT_PASSWORD": SECRET_KEY, "MINIO_CI_CD": "on"}
+    return Server("minio", directory, command, port, lambda: answers(f"http://127.0.0.1:{port}/minio/health/cluster"), environment)
+
+
+def start_seaweedfs(volume, binary):
+    directory = volume.directory("seaweedfs")
+    # Each of its services also listens on its port + 10000.
+    port, master, volumes, filer = (free_port() % 20000 + 20000 for _ in range(4))
+    keys = {"credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]}
+    configuration = directory / "s3.json"
+    configuration.write_text(json.dumps({"identities": [{"name": "bench", "actions": ["Admin"], **keys}]}))
+    command = [str(binary), "server", f"-dir={directory}", "-ip=127.0.0.1", "-s3", f"-s3.port={port}", f"-s3.config={configuration}"]
+    command += [f"-master.port={master}", f"-volume.port={volumes}", f"-filer.port={filer}", "-volume.max=100"]
+    command += ["-master.volumeSizeLimitMB=1024"]
+
+    # It answers before it has room for a bucket's first object.
+    def ready():
+        return answers(f"http://127.0.0.1:{master}/dir/assign") and listens(port) and listens(filer)
+
+    return Server("seaweedfs", directory, command, port, ready)
+
+
+GARAGE_CONF = """
+metadata_dir = "{dir}/meta"
+data_dir = "{dir}/data"
+db_engine = "lmdb"
+replication_factor = 1
+rpc_bind_addr = "127.0.0.1:{rpc}"
+rpc_public_addr = "127.0.0.1:{rpc}"
+rpc_secret = "{secret}"
+[s3_api]
+s3_region = "us-east-1"
+api_bind_addr = "127.0.0.1:{port}"
+"""
+
+
+def start_garage(volume, binary):
+    directory = volume.directory("garage")
+    port = free_port()
+    configuration = directory / "garage.toml"
+    configuration.write_text(GARAGE_CONF.format(dir=directory, port=port, rpc=free_port(), secret="d" * 64))
+    command = [str(binary), "-c", str(configuration)]
+    server = Server("garage", directory, [*command, "server"], port, lambda: listens(port))
+
+    def tell(*words):
+        return subprocess.run([*command, *words], check=True, capture_output=True, text=True).stdout
+
+    node = tell("node", "id", "-q").split("@")[0]
+    tell("layout", "assign", "-z", "here", "-c", "10G", node)
+    tell("layout", "apply", "--version", "1")
+    tell("key", "import", "--yes", ACCESS_KEY, SECRET_KEY)
+    tell("key", "allow", "--create-bucket", ACCESS_KEY)
+    return server
+
+
+# Other stores, each measured if its program is given.
+STORES = {"minio": start_minio, "seaweedfs": start_seaweedfs, "garage": start_garage}
+
+
+def find_nginx():
+    found = shutil.which("nginx", path=os.environ.get("PATH", "") + ":/usr/sbin:/sbin")
+    if found is None and os.geteuid() == 0 and shutil.which("apt-get"):
+        say("nginx is absent; installing Debian's package")
+        quiet = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
+        # Runlevel 1 (below) keeps the package from starting a service on port 80.
+        command = ["apt-get", "install", "-y", "-q", "--no-install-recommends", "nginx-light"]
+        for attempt in (command, ["apt-get", "update", "-q"], command):
+            done = subprocess.run(attempt, env={**quiet, "RUNLEVEL": "1"}, capture_output=True, text=True)
+            found = shutil.which("nginx", path="/usr/sbin:/usr/bin:/sbin")
+            if found:
+                break
+        if found is None:
+            say(done.stderr[-1000:])
+    if found is None:
+        sys.exit("compare.py: nginx is not installed and could not be; install it, or use --servers ferrozone")
+    return pathlib.Path(found)
+
+
+# --- What bounds every server here -------------------------------------------------------------------------------------
+
+
+def digest_rate(name):
+    """Returns the speed of a digest on one core in MiB/s."""
+    block = os.urandom(MIB)
+    digest = hashlib.new(name)
+    began = time.perf_counter()
+    for _ in range(DIGEST_BYTES // MIB):
+        digest.update(block)
+    digest.digest()
+    return DIGEST_BYTES / MIB / (time.perf_counter() - began)
+
+
+def disk_rate(volume):
+    """Returns the speed of sequential 4 MiB writes in MiB/s, including the fdatasync at the end."""
+    path = volume.path / "baseline"
+    block = os.urandom(4 * MIB)
+    file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+    began = time.perf_counter()
+    for _ in range(BASELINE_BYTES // len(block)):
+        os.write(file, block)
+    os.fdatasync(file)
+    took = time.perf_counter() - began
+    os.close(file)
+    path.unlink()
+    volume.settle()
+    return BASELINE_BYTES / MIB / took
+
+
+# --- Cells -------------------------------------------------------------------------------------------------------------
+
+
+def measure(arguments, server, operation, size, connections):
+    """Runs one cell and returns its row from `ferrozone bench --json`, or a row with an error text."""
+    requests = max(CELL_BYTES_MAX // max(size, 1), connections)
+    objects = max(1, min(SPACE_BYTES // max(size, 1), 10_000))
+    command = [str(arguments.bench_binary), "bench", operation, "--json", "--sizes", f"{size}B"]
+    command += ["--connections", str(connections), "--objects", str(objects), "--duration", arguments.duration]
+    command += ["--endpoint", f"http://127.0.0.1:{server.port}", "--bucket", "compare"]
+    command += ["--payload", arguments.payload, "--server-pid", ",".join(map(str, server.pids()))]
+    if operation == "put":
+        command += ["--requests", str(requests)]
+    if server.name == "nginx":
+        command += ["--webdav"]
+    environment = {**os.environ, "AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
+    done = subprocess.run(command, env=environment, capture_output=True, text=True)
+    try:
+        row = json.loads(done.stdout)["cells"][0]
+    except (ValueError, LookupError):
+        return {"error": (done.stderr or done.stdout).strip()[-500:] or f"bench ended with code {done.returncode}"}
+    if done.returncode != 0:
+        row["error"] = done.stderr.strip()[-500:]
+    row["resident_mib"] = server.resident_mib()
+    return row
+
+
+def run_cells(arguments, volume, starters):
+    """Runs all cells, with the servers in turn. Returns {(operation, size, connections): {server: row}}."""
+    results = {}
+    turn = 0
+    for round_number in range(arguments.rounds):
+        for size in arguments.sizes:
+            for connections in arguments.connections:
+                for operation in ("put", "get"):
+                    names = list(starters) if turn % 2 == 0 else list(reversed(starters))
+                    turn += 1
+                    for name in names:
+                        say(f"round {round_number + 1}: {operation} {show_size(size)} x{connections} on {name}")
+                        try:
+                            server = starters[name]()
+                            try:
+                                row = measure(arguments, server, operation, size, connections)
+                            finally:
+                                server.stop()
+                        except RuntimeError as error:
+                            row = {"error": str(error)}
+                        shutil.rmtree(volume.path / name, ignore_errors=True)
+                        volume.settle()
+                        if "error" in row:
+                            say(f"  FAILED: {row['error']}")
+                        results.setdefault((operation, size, connections), {}).setdefault(name, []).append(row)
+    return {cell: {name: middle(rows) for name, rows in by_name.items()} for cell, by_name in results.items()}
+
+
+def middle(rows):
+    """Returns the row with the median rate, or the first failed row if any round failed."""
+    failed = [row for row in rows if "error" in row]
+    if failed:
+        return failed[0]
+    return sorted(rows, key=lambda row: row["operations_per_s"])[(len(rows) - 1) // 2]
+
+
+# --- The report --------------------------------------------------------------------------------------------------------
+
+
+def machine_facts(volume):
+    model = "unknown processor"
+    with open("/proc/cpuinfo") as file:
+        for line in file:
+            if line.startswith("model name"):
+                model = line.split(":", 1)[1].strip()
+                break
+    with open("/proc/meminfo") as file:
+        memory = int(file.readline().split()[1]) / MIB
+    return [
+        f"{os.cpu_count()} cores of {model}, {memory:.0f} GiB of memory, Linux {platform.release()}",
+        f"volume: {volume.kind}, load generator and server on the same cores, loopback",
+    ]
+
+
+def version(command):
+    try:
+        done = subprocess.run(command, capture_output=True, text=True)
+        return (done.stdout + done.stderr).strip().splitlines()[0]
+    except (OSError, IndexError):
+        return "unknown"
+
+
+def commit():
+    done = subprocess.run(["git", "-C", str(ROOT), "rev-parse", "--short", "HEAD"], capture_output=True, text=True)
+    return done.stdout.strip() or "unknown"
+
+
+def number(value, digits=0):
+    return "-" if value is None else f"{value:,.{digits}f}"
+
+
+def ratio(row, other, field):
+    if not row or not other or "error" in row or "error" in other or not row.get(field) or not other.get(field):
+        return "-"
+    return f"{row[field] / other[field]:.2f}"
+
+
+def columns(row):
+    if row is None:
+        return ["-"] * 4
+    if "error" in row:
+        return ["FAILED", "-", "-", "-"]
+    latency = row["latency_ms"]
+    return [
+        number(row["operations_per_s"], 0 if row["operations_per_s"] >= 100 else 1),
+        number(row["mib_per_s"], 0 if row["mib_per_s"] >= 100 else 1),
+        f"{latency['p50']:.2f} / {latency['p99']:.2f}",
+        number(row["server_cpu_ms_per_operation"], 3),
+    ]
+
+
+def cell_table(results, names):
+    head = ["operation", "size", "clients", "server", "ops/s", "MiB/s", "p50 / p99 ms", "CPU ms/op"]
+    others = [name for name in names if name != "ferrozone"]
+    if "ferrozone" in names and others:
+        head += ["rate to ferrozone", "CPU to ferrozone"]
+    lines = ["| " + " | ".join(head) + " |", "| --- | ---: | ---: | --- |" + " ---: |" * (len(head) - 4)]
+    for (operation, size, connections), by_name in results.items():
+        cell = [operation.upper(), show_size(size), str(connections)]
+        for name in names:
+            line = [*cell, name, *columns(by_name.get(name))]
+            if len(head) > 8:
+                fields = ("operations_per_s", "server_cpu_ms_per_operation")
+                line += [ratio(by_name.get(name), by_name.get("ferrozone"), field) for field in fields]
+            lines.append("| " + " | ".join(line) + " |")
+            # The eye finds the groups by their first line.
+            cell = ["", "", ""]
+    return lines
+
+
+BAR, GAP, LABEL, LENGTH = 18, 34, 130, 300
+
+
+def plot(results, names):
+    """Returns an SVG picture: for each cell a group of bars with the rates, longer is better."""
+    parts, heights = [], [0, 0]
+    for (operation, size, connections), by_name in results.items():
+        column = 0 if operation == "put" else 1
+        x, y = 10 + column * (LABEL + LENGTH + 90), heights[column] + GAP
+        unit = "mib_per_s" if size >= MIB else "operations_per_s"
+        rates = {name: 0 if "error" in by_name[name] else by_name[name].get(unit) or 0 for name in names if name in by_name}
+        title = f"{operation.upper()} {show_size(size)}, {connections} client{'s' * (connections > 1)}"
+        parts.append(f'<text class="title" x="{x}" y="{y - 8}">{title}</text>')
+        for name, rate in rates.items():
+            length = max(1, round(LENGTH * rate / (max(rates.values()) or 1)))
+            shown = f"{number(rate)} {'MiB/s' if unit == 'mib_per_s' else '/s'}" if rate else "failed"
+            label = f"{name}, no sync" if DURABILITY[name].startswith("none") else name
+            parts.append(f'<text x="{x}" y="{y + BAR - 5}">{label}</text>')
+            kind = "ours" if name == "ferrozone" else "other"
+            parts.append(f'<rect class="{kind}" x="{x + LABEL}" y="{y + 2}" width="{length}" height="{BAR - 4}" rx="2"/>')
+            parts.append(f'<text x="{x + LABEL + length + 6}" y="{y + BAR - 5}">{shown}</text>')
+            y += BAR
+        heights[column] = y
+    width, height = 2 * (LABEL + LENGTH + 90) + 10, max(heights) + 12
+    style = (
+        "text{font:12px system-ui,sans-serif;fill:#333}.title{font-weight:600}.ours{fill:#2f6f4f}.other{fill:#b5b5ae}"
+        "@media(prefers-color-scheme:dark){text{fill:#ddd}.ours{fill:#5fb58a}.other{fill:#66665f}}"
+    )
+    return (
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" role="img" aria-label="Rates by server">'
+        f"<style>{style}</style>{''.join(parts)}</svg>\n"
+    )
+
+
+def aims(results, baselines, payload):
+    """Returns the performance goals, each with the result of this run."""
+    digests = 1 / baselines["md5"] + (1 / baselines["sha256"] if payload == "signed" else 0)
+    hashing, disk = 1 / digests, min(baselines["disk_before"], baselines["disk_after"])
+    bound = min(hashing, disk)
+
+    def figure(operation, size, connections, server, field):
+        row = results.get((operation, size, connections), {}).get(server)
+        return None if row is None or "error" in row else row.get(field)
+
+    def share(numerator, denominator):
+        return None if not numerator or not denominator else numerator / denominator
+
+    cpu, rate, flow = "server_cpu_ms_per_operation", "operations_per_s", "mib_per_s"
+    big = 256 * MIB
+    rows = [
+        ("server CPU per 4 KiB PUT, 64 connections", figure("put", 4096, 64, "ferrozone", cpu), "ms", 0.20, False),
+        ("server CPU per 4 KiB GET, 64 connections", figure("get", 4096, 64, "ferrozone", cpu), "ms", 0.08, False),
+        ("4 KiB PUT, 64 connections", figure("put", 4096, 64, "ferrozone", rate), "/s", 3000, True),
+    ]
+    for connections in sorted({key[2] for key in results if key[1] == big}):
+        ours = figure("get", big, connections, "ferrozone", flow)
+        theirs = figure("get", big, connections, "nginx", flow)
+        rows.append((f"256 MiB GET to nginx, x{connections}", share(ours, theirs), "", 0.6, True))
+    for connections in sorted({key[2] for key in results if key[1] == big}):
+        ours = figure("put", big, connections, "ferrozone", flow)
+        title = f"256 MiB PUT to the lower of hashing ({hashing:,.0f} MiB/s) and disk ({disk:,.0f} MiB/s), x{connections}"
+        rows.append((title, share(ours, bound), "", 0.8, True))
+    lines = ["| aim | wanted | measured | |", "| --- | ---: | ---: | --- |"]
+    for title, value, unit, wanted, at_least in rows:
+        if value is None:
+            continue
+        met = value >= wanted if at_least else value <= wanted
+        shown = f"{value:,.0f}" if value >= 100 else f"{value:.3f}"
+        sign = "at least" if at_least else "at most"
+        lines.append(f"| {title} | {sign} {wanted:g}{unit} | {shown}{unit} | {'met' if met else 'MISSED'} |")
+    return lines if len(lines) > 2 else []
+
+
+def report(arguments, volume_facts, versions, baselines, results, names):
+    lines = [f"Measured {datetime.date.today().isoformat()} by `dev/bench/compare.py`, commit {commit()}.", ""]
+    lines += [f"- {fact}" for fact in volume_facts]
+    lines += [f"- {name}: {versions[name]}; durability: {DURABILITY[name]}" for name in names]
+    lines.append(
+        f"- S3 requests are signed, payloads {arguments.payload}; nginx gets plain HTTP. "
+        f"{arguments.duration} a cell, {arguments.rounds} round(s); at least one object per connection. "
+        "Objects read were just written and come from the page cache."
+    )
+    lines.append(
+        f"- In this run: MD5 {baselines['md5']:,.0f} MiB/s and SHA-256 {baselines['sha256']:,.0f} MiB/s on one core; "
+        f"sequential write with fdatasync {baselines['disk_before']:,.0f} MiB/s before and "
+        f"{baselines['disk_after']:,.0f} MiB/s after the cells"
+    )
+    lines.append(
+        "- CPU is user and system time of the server's processes; write-back by kernel threads is in neither column, "
+        "which favours the server that never syncs"
+    )
+    lines += ["", *cell_table(results, names)]
+    table = aims(results, baselines, arguments.payload) if "ferrozone" in names else []
+    if table:
+        lines += ["", *table]
+    peaks = {
+        name: max((row[name].get("resident_mib", 0) for row in results.values() if name in row), default=0)
+        for name in names
+    }
+    lines += ["", "Peak resident memory: " + ", ".join(f"{name} {peak:,.0f} MiB" for name, peak in peaks.items()) + "."]
+    errors = [
+        f"- {operation} {show_size(size)} x{connections} on {name}: {row['error'].splitlines()[-1]}"
+        for (operation, size, connections), by_name in results.items()
+        for name, row in by_name.items()
+        if "error" in row
+    ]
+    if errors:
+        lines += ["", "Failed cells:", "", *errors]
+    return "\n".join(lines) + "\n"
+
+
+def write_between_marks(path, text):
+    """Writes the report between the marks of the file and keeps the rest. Without marks it replaces the whole file."""
+    known = path.read_text() if path.exists() else ""
+    before, begin, rest = known.partition(MARK_BEGIN)
+    _, end, after = rest.partition(MARK_END)
+    if begin and end:
+        text = f"{before}{begin}\n{text.strip()}\n{end}{after}"
+    path.write_text(text)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
+    parser.add_argument("--binary", type=pathlib.Path, default=ROOT / "target/dist/ferrozone")
+    parser.add_argument("--bench-binary", type=pathlib.Path, help="load generator, if not --binary")
+    parser.add_argument("--servers", default="ferrozone,nginx", help="which to measure, beside the stores named below")
+    for name in STORES:
+        parser.add_argument(f"--{name}", type=pathlib.Path, metavar="PATH", help="measure this program too")
+    parser.add_argument("--plot", type=pathlib.Path, help="write a picture of the rates (SVG) here")
+    parser.add_argument("--sizes", default="4KiB,64KiB,1MiB,256MiB")
+    parser.add_argument("--connections", default="1,64")
+    parser.add_argument("--duration", default="10s")
+    parser.add_argument("--rounds", type=int, default=1, help="repeat all cells; the median counts")
+    parser.add_argument("--payload", choices=("signed", "unsigned"), default="signed")
+    parser.add_argument("--dir", default="/var/tmp", help="where the volume's image goes; up to 20 GiB")
+    parser.add_argument("--output", type=pathlib.Path, help="write the Markdown here instead of to standard output")
+    parser.add_argument("--json", type=pathlib.Path, help="write the raw rows here too")
+    arguments = parser.parse_args()
+    try:
+        arguments.sizes = [parse_size(text) for text in arguments.sizes.split(",")]
+        arguments.connections = [int(text) for text in arguments.connections.split(",")]
+    except (argparse.ArgumentTypeError, ValueError) as error:
+        parser.error(str(error))
+    names = [name for name in ("ferrozone", "nginx") if name in arguments.servers.split(",")]
+    if not names or set(arguments.servers.split(",")) - set(names):
+        parser.error("--servers takes ferrozone, nginx or both")
+    if min(arguments.connections) < 1 or arguments.rounds < 1:
+        parser.error("--connections and --rounds must be at least 1")
+    if max(arguments.sizes) * max(arguments.connections) > CELL_BYTES_MAX:
+        parser.error("size times connections is more than the volume holds")
+    arguments.bench_binary = arguments.bench_binary or arguments.binary
+    for binary in {arguments.bench_binary} | ({arguments.binary} if "ferrozone" in names else set()):
+        if not os.access(binary, os.X_OK):
+            sys.exit(f"compare.py: {binary} is absent; run `cargo build --profile dist` first")
+
+    # Exit normally on SIGTERM, so that servers are stopped and the volume is unmounted.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    volume = Volume(arguments.dir)
+    starters, versions = {}, {}
+    if "ferrozone" in names:
+        starters["ferrozone"] = lambda: start_ferrozone(volume, arguments.binary)
+        versions["ferrozone"] = version([str(arguments.binary), "--version"])
+    if "nginx" in names:
+        nginx = find_nginx()
+        starters["nginx"] = lambda: start_nginx(volume, nginx)
+        versions["nginx"] = version([str(nginx), "-v"])
+
+    for name, start in STORES.items():
+        binary = getattr(arguments, name)
+        if binary:
+            names.append(name)
+            starters[name] = functools.partial(start, volume, binary)
+            versions[name] = version([str(binary), "version" if name == "seaweedfs" else "--version"])
+
+    say("measuring the machine")
+    baselines = {"md5": digest_rate("md5"), "sha256": digest_rate("sha256"), "disk_before": disk_rate(volume)}
+    results = run_cells(arguments, volume, starters)
+    baselines["disk_after"] = disk_rate(volume)
+
+    text = report(arguments, machine_facts(volume), versions, baselines, results, names)
+    if arguments.output:
+        write_between_marks(arguments.output, text)
+    else:
+        print(text)
+    if arguments.plot:
+        arguments.plot.write_text(plot(results, names))
+    if arguments.json:
+        rows = [
+            {"operation": operation, "size_bytes": size, "connections": connections, "servers": by_name}
+            for (operation, size, connections), by_name in results.items()
+        ]
+        arguments.json.write_text(json.dumps({"baselines": baselines, "cells": rows}, indent=2) + "\n")
+    failed = any("error" in row for by_name in results.values() for row in by_name.values())
+    sys.exit(1 if failed else 0)
+
+
+if __name__ == "__main__":
+    main()

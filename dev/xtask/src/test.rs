@@ -1,0 +1,181 @@
+//! `cargo xtask test`: the Rust tests, seeds of the simulator, and s3-tests/ against the server of this tree.
+//!
+//! ```text
+//!                        test                  test --smoke, ci      test --full, ci --full
+//!   Rust tests           not the slow ones     the same              all, with new seeds for property tests
+//!   simulator            some seeds            the same              more seeds, twice, and every planted bug
+//!   s3-tests/
+//!     one server         not slow, no clients  and one in a browser  all
+//!     roles over HTTP    -                     -                     those marked `transports`
+//!     a cluster          -                     a few files           all that a cluster can run
+//!   the manual           -                     -                     its commands
+//! ```
+//!
+//! `test` is for each change. It needs neither root nor a browser, and none of its tests may depend on timing.
+//!
+//! Everything uses the dev build. Its debug assertions are worth more here than speed, and all parts share its crates.
+//! Only the simulator of a full run is optimised.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use clap::ValueEnum;
+
+use crate::counts::{self, Counts};
+use crate::operations;
+use crate::process;
+use crate::rust_tests::{self, TestProgram};
+use crate::stages::Stages;
+use crate::venv::Venv;
+use crate::workspace::{Profile, Workspace};
+use crate::{OperationsArguments, TestArguments};
+
+/// Arguments of the simulator for each run of `test`. Fixed seeds, so that a failure comes from the change.
+const SOME_SEEDS: &[&str] = &["--seeds", "1..11", "--minutes", "1"];
+const MORE_SEEDS: &[&str] = &["--seeds", "11..41", "--minutes", "1"];
+/// Power, networks and disks fail in these. Two runs of a seed must give the same result.
+const SEEDS_TWICE: &[&str] = &["--seeds", "201..205", "--minutes", "2", "--twice"];
+/// A simulator that finds nothing proves nothing: each planted bug must be caught at its known seed.
+const PLANTED_BUGS: &[&str] = &["--planted"];
+
+/// Arguments of pytest that select the tests for each change.
+const QUICK_TESTS: &[&str] = &["-m", "not clients and not slow"];
+/// These write, copy, read and delete objects through a cluster of processes.
+const CLUSTER_SMOKE_TESTS: &[&str] = &["-m", "not slow", "s3/test_objects.py", "s3/test_copy.py"];
+/// This signs in to the console and uses it.
+const BROWSER_SMOKE_TEST: &[&str] =
+    &["console/test_console.py::test_a_picture_is_uploaded_previewed_and_downloaded"];
+
+/// What the stages run.
+struct Programs {
+    tests: Vec<TestProgram>,
+    server: PathBuf,
+    simulator: PathBuf,
+}
+
+/// Runs the tests that the arguments ask for, the most telling ones first.
+pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut Stages) {
+    let with_rust = !arguments.python_only && arguments.over.is_none();
+    let build = || {
+        let profile = if arguments.release { Profile::Release } else { Profile::Dev };
+        let tests = if with_rust { rust_tests::build(workspace)? } else { Vec::new() };
+        let simulator = match (with_rust, arguments.full) {
+            (false, _) => PathBuf::new(),
+            (true, false) => workspace.build_program("sim", Profile::Dev)?,
+            (true, true) => workspace.build_fast_simulator()?,
+        };
+        Ok(Programs { tests, server: workspace.build_server(profile)?, simulator })
+    };
+    let Some(programs) = stages.prepare("build", build) else { return };
+
+    if with_rust {
+        stages.test("Rust tests", || rust_tests::run(&programs.tests, arguments.full));
+        let runs: &[_] =
+            if arguments.full { &[SOME_SEEDS, MORE_SEEDS, SEEDS_TWICE, PLANTED_BUGS] } else { &[SOME_SEEDS] };
+        for words in runs {
+            stages.test(&format!("simulator {}", words.join(" ")), || simulator(&programs.simulator, words));
+        }
+    }
+    if !arguments.rust_only {
+        run_python(workspace, arguments, &programs.server, stages);
+    }
+}
+
+/// Runs the stages that test the server from outside.
+fn run_python(workspace: &Workspace, arguments: &TestArguments, server: &Path, stages: &mut Stages) {
+    let is_selected = arguments.over.is_some() || !arguments.pytest.is_empty();
+    let mut requirements = vec![workspace.path("s3-tests/requirements.txt")];
+    if is_selected || arguments.full || arguments.smoke {
+        requirements.push(workspace.path("s3-tests/requirements-clients.txt"));
+    }
+    let Some(venv) = stages.prepare("Python packages", || Venv::ready(workspace, &requirements, &[])) else {
+        return;
+    };
+
+    let mut pytest = |name: &str, over: Over, words: &[&str]| {
+        let mut command = venv.command();
+        command
+            .args(["-m", "pytest", "-q", "-n", "2", "--dist", "worksteal"])
+            .args(words)
+            .env("FERROZONE_BIN", server)
+            .env("FERROZONE_TRANSPORT", over.name());
+        stages.test(name, || counted(workspace, &name.replace(' ', "-"), command));
+    };
+    if is_selected {
+        let words: Vec<_> = arguments.pytest.iter().map(String::as_str).collect();
+        pytest("selected s3-tests", arguments.over.unwrap_or(Over::Inprocess), &words);
+    } else if arguments.full {
+        pytest("s3-tests", Over::Inprocess, &[]);
+        pytest("s3-tests over HTTP", Over::Http, &["-m", "transports"]);
+        pytest("s3-tests on a cluster", Over::Cluster, &[]);
+        let manual = OperationsArguments { binary: Some(server.to_owned()), verbose: false };
+        stages.check("commands of the manual", || operations::run(workspace, &manual));
+    } else {
+        pytest("s3-tests", Over::Inprocess, QUICK_TESTS);
+        if arguments.smoke {
+            pytest("cluster smoke test", Over::Cluster, CLUSTER_SMOKE_TESTS);
+            pytest("browser smoke test", Over::Inprocess, BROWSER_SMOKE_TEST);
+        }
+    }
+}
+
+/// Runs the simulator. It prints a line for each seed and each planted bug.
+fn simulator(program: &Path, arguments: &[&str]) -> Result<Counts> {
+    let mut counts = Counts::default();
+    let succeeded = process::tee(Command::new(program).args(arguments), |line| {
+        let has_passed = if line.starts_with("seed ") {
+            line.ends_with(", passed")
+        } else if line.starts_with("bug ") {
+            line.contains(": caught at ")
+        } else {
+            return;
+        };
+        counts += Counts::of_one(has_passed);
+    })?;
+    if !succeeded && counts.failed == 0 {
+        counts += Counts::BROKEN_STEP;
+    }
+    Ok(counts)
+}
+
+/// The kind of server that s3-tests/ runs against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Over {
+    /// One server, whose roles call one another directly.
+    Inprocess,
+    /// One server, whose roles call one another over HTTP.
+    Http,
+    /// A cluster of processes.
+    Cluster,
+}
+
+impl Over {
+    /// Returns the name that the suite's harness expects.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Inprocess => "inprocess",
+            Self::Http => "http",
+            Self::Cluster => "cluster",
+        }
+    }
+}
+
+/// Runs a pytest command in s3-tests/ and counts its results, which stay in a file with this name.
+pub(crate) fn counted(workspace: &Workspace, name: &str, mut command: Command) -> Result<Counts> {
+    let results = workspace.target(&format!("s3-tests/{name}.xml"));
+    if results.exists() {
+        std::fs::remove_file(&results).context("remove the last run's results")?;
+    }
+    command
+        .args(["-p", "no:cacheprovider"])
+        .arg(format!("--junitxml={}", results.display()))
+        .current_dir(workspace.path("s3-tests"));
+    let succeeded = process::succeeds(&mut command)?;
+    let mut counts =
+        if results.exists() { counts::sum(&counts::read_junit(&results)?) } else { Counts::default() };
+    if !succeeded && counts.failed == 0 {
+        counts += Counts::BROKEN_STEP;
+    }
+    Ok(counts)
+}

@@ -1,1 +1,0 @@
-"""Bad input: the table and the tests that send it."""

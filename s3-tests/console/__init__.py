@@ -1,0 +1,1 @@
+"""Tests of the web console, most of them in a browser."""

@@ -1,0 +1,1 @@
+"""Tests with crashes, damaged and full disks, wrong clocks and attacks."""

@@ -1,0 +1,140 @@
+"""Damage to the metadata log of a server without peers. Either nothing is lost, or the losses are named."""
+
+import shutil
+import subprocess
+
+import pytest
+
+from harness.clients import body_of, client_of, keys_of, pattern
+from harness.server import SMALL_SIZES, binary
+from harness.waiting import wait_until
+from faults.test_disk import flip, last_written
+
+KEYS = 30
+
+
+def name_of(number):
+    return f"key-{number:02}"
+
+
+def filled(make_server):
+    server = make_server(SMALL_SIZES).start()
+    s3 = client_of(server)
+    s3.create_bucket(Bucket="box")
+    for number in range(KEYS):
+        s3.put_object(Bucket="box", Key=name_of(number), Body=pattern(2000, seed=number))
+    return server
+
+
+def newest_log(server, group):
+    return max((server.data / group).glob("log.*"))
+
+
+def check_keys(s3, numbers):
+    for number in numbers:
+        assert body_of(s3, "box", name_of(number)) == pattern(2000, seed=number)
+
+
+@pytest.mark.parametrize("group", ["om", "scm"])
+def test_a_flipped_byte_after_an_orderly_stop_costs_nothing(make_server, group):
+    server = filled(make_server)
+    # In the segment's header, in the first records, in the middle, in the second last record.
+    for place in (lambda end: 9, lambda end: 104, lambda end: 4200, lambda end: (4096 + end) // 2, lambda end: end - 90):
+        server.stop()
+        log = newest_log(server, group)
+        flip(log, place(last_written(log)))
+        server.start()
+        check_keys(client_of(server), range(KEYS))
+    assert "the log was damaged, and nothing is lost" in server.log()
+    client_of(server).put_object(Bucket="box", Key="more", Body=b"more")
+    server.stop()
+
+
+def salvage(server, *more):
+    words = [binary(), "cluster", "salvage", str(server.data), *more]
+    return subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60)
+
+
+def is_refused(server):
+    if server.launch_and_see():
+        return False
+    assert server.process.returncode == 78, server.log()[-2000:]
+    assert "ferrozone cluster salvage" in server.log(), "the refusal names the remedy"
+    return True
+
+
+def test_what_a_killed_server_loses_is_named_and_the_rest_comes_back(make_server):
+    server = filled(make_server)
+    server.kill()
+    hurt = 17
+    log = newest_log(server, "om")
+    flip(log, log.read_bytes().index(name_of(hurt).encode()))
+    assert is_refused(server)
+
+    asked = salvage(server)
+    assert asked.returncode != 0 and "--yes" in asked.stderr, asked
+    for number in range(hurt + 1, KEYS):
+        assert f"write of s3://box/{name_of(number)}\n" in asked.stdout, asked.stdout
+    assert f"s3://box/{name_of(hurt - 1)}\n" not in asked.stdout
+    assert is_refused(server), "nothing is changed without leave"
+
+    done = salvage(server, "--yes")
+    assert done.returncode == 0, done
+    assert list((server.data / "om").glob("damaged.*")), "the damaged file is kept"
+    server.start()
+    s3 = client_of(server)
+    assert keys_of(s3, "box") == [name_of(number) for number in range(hurt)]
+    check_keys(s3, range(hurt))
+    # The blocks of lost keys are still on the disk, so their ids must not be used again.
+    for number in range(KEYS):
+        s3.put_object(Bucket="box", Key=name_of(number), Body=pattern(2000, seed=number))
+    server.kill()
+    server.start()
+    check_keys(client_of(server), range(KEYS))
+    assert "nothing to salvage" not in salvage(server).stdout, "a server that runs is left alone"
+    server.stop()
+    assert "nothing to salvage" in salvage(server).stdout
+    server.check_log([r"no whole block: kept", r"the log was damaged"])
+
+
+def test_keys_outlive_the_log_of_containers(make_server):
+    """SCM loses the record of opening the container with all keys, but OM still knows the container."""
+    server = filled(make_server)
+    server.kill()
+    log = newest_log(server, "scm")
+    flip(log, log.read_bytes().index(b"GrantLease"))
+    assert is_refused(server)
+    done = salvage(server, "--yes")
+    assert done.returncode == 0, done
+    server.start()
+    s3 = client_of(server)
+    check_keys(s3, range(KEYS))
+    s3.put_object(Bucket="box", Key="more", Body=b"more")
+    assert body_of(s3, "box", "more") == b"more"
+    server.stop()
+
+
+
+def test_keys_outlive_the_log_of_containers_that_were_closed(make_server, tmp_path):
+    """OM has no lease of a closed container any more, but its blocks still exist."""
+    server = filled(make_server)
+    server.kill()
+    # Keep SCM's state. Putting it back later looks as if SCM, unlike OM, had written nothing since.
+    shutil.copytree(server.data / "scm", tmp_path / "scm")
+    server.start()
+    wait_until("the end of OM's lease", lambda: "leases end: " in server.log())
+    server.stop()
+    # The lease's row is removed at the next comparison with SCM.
+    server.start()
+    client_of(server).put_object(Bucket="box", Key="more", Body=b"more")
+    server.stop()
+    shutil.rmtree(server.data / "scm")
+    (tmp_path / "scm").rename(server.data / "scm")
+    log = newest_log(server, "scm")
+    flip(log, log.read_bytes().index(b"GrantLease"))
+    assert is_refused(server)
+    done = salvage(server, "--yes")
+    assert done.returncode == 0, done
+    server.start()
+    check_keys(client_of(server), range(KEYS))
+    server.stop()

@@ -1,1 +1,0 @@
-"""Syncs a real directory tree with the aws command and kills the server meanwhile."""

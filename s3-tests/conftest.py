@@ -1,7 +1,8 @@
 """Servers, clients and buckets for the tests.
 
-All tests of a worker share the session's server. A test that kills, fills or damages a server makes its own with
-`make_server`. Each test gets a new bucket, which is not deleted, since the whole directory is removed at the end.
+All tests of a worker share the session's server. A test that kills, fills or damages a server makes
+its own with `make_server`. Each test gets a new bucket, which is not deleted, since the whole
+directory is removed at the end.
 """
 
 import os
@@ -95,7 +96,9 @@ def locked(s3):
 
 @pytest.fixture
 def client_environment(server, tmp_path):
-    """Environment variables with which programs use the test's server and none of the machine's own settings."""
+    """Environment variables with which programs use the test's server and none of the machine's own
+    settings.
+    """
     kept = {name: os.environ[name] for name in ("PATH", "LANG", "LC_ALL") if name in os.environ}
     return {
         **kept,
@@ -112,10 +115,18 @@ def client_environment(server, tmp_path):
 
 @pytest.fixture
 def run(client_environment):
-    """Runs a `ferrozone` command. Returns its output, or its error if it must end with another code."""
+    """Runs a `ferrozone` command. Returns its output, or its error if it must end with another
+    code.
+    """
 
     def run(*words, stdin=b"", code=0):
-        done = subprocess.run([servers.binary(), *words], env=client_environment, input=stdin, capture_output=True, timeout=120)
+        done = subprocess.run(
+            [servers.binary(), *words],
+            env=client_environment,
+            input=stdin,
+            capture_output=True,
+            timeout=120,
+        )
         assert done.returncode == code, (words, done.stdout[-2000:], done.stderr[-2000:])
         return done.stdout if code == 0 else done.stderr.decode()
 

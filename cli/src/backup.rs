@@ -1,13 +1,16 @@
-//! Backups of the metadata: serves them to operators, saves them in files, and restores directories from them.
+//! Backups of the metadata: serves them to operators, saves them in files, and restores directories
+//! from them.
 //!
 //! ```text
 //!   ferrozone admin om backup FILE  --> admin API of a node with OM --> the replica's rows --> FILE, whole or not at all
 //!   ferrozone cluster restore --config node.toml --om FILE --scm FILE --> fresh directories of one voter each
 //! ```
 //!
-//! Both groups are restored together. SCM's backup must be the newer one, because OM's rows name containers of SCM.
+//! Both groups are restored together. SCM's backup must be the newer one, because OM's rows name
+//! containers of SCM.
 //!
-//! Not here: the file's format (`consensus`), adding more nodes afterwards (`admin_cli::membership`).
+//! Not here: the file's format (`consensus`), adding more nodes afterwards
+//! (`admin_cli::membership`).
 
 use std::fs::File;
 use std::io::BufReader;
@@ -62,7 +65,8 @@ pub(crate) async fn keep(api: &Api, group: &str, file: &Path) -> anyhow::Result<
 /// Arguments of `ferrozone cluster restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// Configuration of the node that will hold the metadata. It must be new, as `cluster add-node` makes it.
+    /// Configuration of the node that will hold the metadata. It must be new, as `cluster add-node`
+    /// makes it.
     #[arg(long, value_name = "NODE_TOML")]
     config: Option<PathBuf>,
     /// Data directory of a single server, with its cluster.json.
@@ -107,19 +111,22 @@ fn open(file: &Path) -> anyhow::Result<BufReader<File>> {
 
 fn tell(om: &BackupInfo, scm: &BackupInfo) -> String {
     let mut text = format!(
-        "Restored OM up to command {} and SCM up to command {}. This node alone votes in both groups: start it, then add \
-         others (ferrozone cluster add-node, ferrozone admin om add-peer, scm add-peer).\n\
-         What was written after the backups is lost, and keys deleted or overwritten since may name blocks that are gone.\n",
+        "Restored OM up to command {} and SCM up to command {}. This node alone votes in both \
+         groups: start it, then add others (ferrozone cluster add-node, ferrozone admin om \
+         add-peer, scm add-peer).\nWhat was written after the backups is lost, and keys deleted \
+         or overwritten since may name blocks that are gone.\n",
         om.applied_index, scm.applied_index
     );
     if scm.taken_ms < om.taken_ms {
         text.push_str(
-            "WARNING: SCM's backup is older than OM's: keys may lie in containers that SCM does not know. Take SCM's last.\n",
+            "WARNING: SCM's backup is older than OM's: keys may lie in containers that SCM does \
+             not know. Take SCM's last.\n",
         );
     }
     if om.members.len() > 1 {
         text.push_str(
-            "The old members of both groups must stay stopped; they are not listened to any more.\n",
+            "The old members of both groups must stay stopped; they are not listened to any \
+             more.\n",
         );
     }
     text

@@ -1,21 +1,22 @@
 //! `ferrozone bench`: measures any S3 endpoint, or a plain HTTP server with PUT, from the outside.
 //!
-//! A run is a list of *cells*. A cell is one operation, one object size and one number of connections. First its
-//! objects are made and its connections are opened, both untimed. Then every connection performs one operation after
-//! the other until the time or the number of requests is used up. Nothing is retried or left out: a failed operation is
-//! counted and shown, and makes the exit code 1. In the end all objects are removed, and the bucket too if this run made it,
-//! unless `--keep` was given.
+//! A run is a list of *cells*. A cell is one operation, one object size and one number of
+//! connections. First its objects are made and its connections are opened, both untimed. Then every
+//! connection performs one operation after the other until the time or the number of requests is
+//! used up. Nothing is retried or left out: a failed operation is counted and shown, and makes the
+//! exit code 1. In the end all objects are removed, and the bucket too if this run made it, unless
+//! `--keep` was given.
 //!
-//! Code map: `plan` (which cells, and what is refused), `content` (bodies and their check), `target` (operations on the
-//! server), `load` (threads and connections), `stats` (counters), `cpu` (the server's processor time), `report` (table
-//! and JSON).
+//! Code map: `plan` (which cells, and what is refused), `content` (bodies and their check),
+//! `target` (operations on the server), `load` (threads and connections), `stats` (counters), `cpu`
+//! (the server's processor time), `report` (table and JSON).
 //!
 //! Invariants:
 //! * All keys have a prefix that only this run uses, so no other objects are touched.
 //! * The same seed gives the same bodies, and the same sequence of choices on each connection.
 //!
-//! Exit codes: 0 success; 1 an operation or the cleaning failed; 2 the arguments make no sense or the endpoint cannot
-//! be used; 130 interrupted, with the results so far.
+//! Exit codes: 0 success; 1 an operation or the cleaning failed; 2 the arguments make no sense or
+//! the endpoint cannot be used; 130 interrupted, with the results so far.
 
 mod content;
 mod cpu;
@@ -45,7 +46,8 @@ use self::target::Target;
 /// Time between two updates of the progress bar.
 const TICK: Duration = Duration::from_millis(200);
 
-/// Number of connections that make objects before a cell. This is enough for a server that batches syncs.
+/// Number of connections that make objects before a cell. This is enough for a server that batches
+/// syncs.
 const FILL_CONNECTIONS: usize = 64;
 
 /// Exit code of an interrupted program, as in shells.
@@ -61,8 +63,9 @@ pub(crate) enum PayloadArg {
 }
 
 /// The end of the `--help` text. The module comment says the same.
-const EXIT_CODES: &str = "Exit codes: 0 all well; 1 an operation or the cleaning failed; 2 the arguments make no sense \
-                          or the endpoint cannot be used; 130 interrupted, what was measured is shown.";
+const EXIT_CODES: &str = "Exit codes: 0 all well; 1 an operation or the cleaning failed; 2 the \
+                          arguments make no sense or the endpoint cannot be used; 130 \
+                          interrupted, what was measured is shown.";
 
 /// Arguments of `ferrozone bench`.
 #[derive(Debug, Clone, Args)]
@@ -80,7 +83,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_delimiter = ',', default_value = "1,64")]
     connections: Vec<usize>,
 
-    /// Duration of a cell; operations begun by then are finished and counted [default: 10s, without --requests].
+    /// Duration of a cell; operations begun by then are finished and counted
+    /// [default: 10s, without --requests].
     #[arg(long)]
     duration: Option<jiff::SignedDuration>,
 
@@ -97,7 +101,12 @@ pub(crate) struct BenchArgs {
     space: ByteSize,
 
     /// URL of the server. Several URLs of one cluster share the connections.
-    #[arg(long, env = "AWS_ENDPOINT_URL", value_delimiter = ',', default_value = "http://127.0.0.1:9000")]
+    #[arg(
+        long,
+        env = "AWS_ENDPOINT_URL",
+        value_delimiter = ',',
+        default_value = "http://127.0.0.1:9000"
+    )]
     endpoint: Vec<String>,
 
     /// Authorities that signed the certificates of https endpoints [default: the machine's].
@@ -144,7 +153,8 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     json: bool,
 
-    /// Process ids of the server, to report its processor time per operation. The JSON output sums them by name.
+    /// Process ids of the server, to report its processor time per operation. The JSON output sums
+    /// them by name.
     #[arg(long, value_delimiter = ',', value_name = "[NAME=]PID")]
     server_pid: Vec<ServerPid>,
 
@@ -163,13 +173,14 @@ pub(crate) struct BenchArgs {
 
 /// Runs the benchmark and prints its results to standard output.
 pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
-    let (cells, settings) = match plan::plan(&args).and_then(|cells| Ok((cells, target::settings(&args)?))) {
-        Ok(planned) => planned,
-        Err(error) => {
-            eprintln!("ferrozone bench: {error:#}");
-            return Ok(ExitCode::from(2));
-        }
-    };
+    let (cells, settings) =
+        match plan::plan(&args).and_then(|cells| Ok((cells, target::settings(&args)?))) {
+            Ok(planned) => planned,
+            Err(error) => {
+                eprintln!("ferrozone bench: {error:#}");
+                return Ok(ExitCode::from(2));
+            }
+        };
     let mut report = Report::new(&args, &settings);
     let target = Target::connect(settings, FILL_CONNECTIONS);
     let created = match target.prepare().await {
@@ -185,7 +196,8 @@ pub(crate) async fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
         if tokio::signal::ctrl_c().await.is_ok() {
             stop.send_replace(true);
         }
-        // The sender must live as long as this task, because receivers would take its end for a stop.
+        // The sender must live as long as this task, because receivers would take its end for a
+        // stop.
         std::future::pending::<()>().await;
     });
     let outcome = measure(&args, &cells, &target, &stopped, &mut report).await;

@@ -1,8 +1,8 @@
 //! The cluster's own certificate authority, and the certificates of its nodes.
 //!
-//! Every node proves itself by the cluster key with each call. Certificates make the connection private and tie it to
-//! the host. They are valid for ten years, because an expired one would stop the cluster. To replace a node's
-//! certificate, make the node's files again.
+//! Every node proves itself by the cluster key with each call. Certificates make the connection
+//! private and tie it to the host. They are valid for ten years, because an expired one would stop
+//! the cluster. To replace a node's certificate, make the node's files again.
 //!
 //! Not here: using the certificates (TLS in the crate `client`).
 
@@ -36,7 +36,8 @@ impl Authority {
     pub(crate) fn random(cluster: &str) -> anyhow::Result<Self> {
         let key = KeyPair::generate().context("draw the authority's key")?;
         let params = authority_params(cluster)?;
-        let certificate = params.self_signed(&key).context("sign the authority's certificate")?.pem();
+        let certificate =
+            params.self_signed(&key).context("sign the authority's certificate")?.pem();
         Ok(Self { certificate, issuer: Issuer::new(params, key) })
     }
 
@@ -47,7 +48,8 @@ impl Authority {
             fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))
         };
         let key = KeyPair::from_pem(&read(KEY_FILE)?).context("ca.key holds no key")?;
-        // An issuer needs only its name and key, which follow from the cluster's id and the key file.
+        // An issuer needs only its name and key, which follow from the cluster's id and the key
+        // file.
         Ok(Self {
             certificate: read(CERTIFICATE_FILE)?,
             issuer: Issuer::new(authority_params(cluster)?, key),
@@ -65,7 +67,8 @@ impl Authority {
         &self.certificate
     }
 
-    /// Returns a certificate for the node `name` with these host names and addresses, and its key, both in PEM.
+    /// Returns a certificate for the node `name` with these host names and addresses, and its key,
+    /// both in PEM.
     pub(crate) fn sign(&self, name: &str, hosts: Vec<String>) -> anyhow::Result<(String, String)> {
         let key = KeyPair::generate().context("draw the node's key")?;
         let mut params = CertificateParams::new(hosts).context("names of the certificate")?;
@@ -76,7 +79,8 @@ impl Authority {
         // Each node is both a server and a client, because nodes call one another.
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let certificate = params.signed_by(&key, &self.issuer).context("sign the node's certificate")?;
+        let certificate =
+            params.signed_by(&key, &self.issuer).context("sign the node's certificate")?;
         Ok((certificate.pem(), key.serialize_pem()))
     }
 }
@@ -93,7 +97,8 @@ fn authority_params(cluster: &str) -> anyhow::Result<CertificateParams> {
 /// Makes a certificate valid for [`YEARS`], starting yesterday because clocks differ.
 fn set_validity(params: &mut CertificateParams) -> anyhow::Result<()> {
     const DAY_MS: u64 = 86_400_000;
-    let yesterday = i64::try_from(clock::now_ms().saturating_sub(DAY_MS)).context("the clock is far off")?;
+    let yesterday =
+        i64::try_from(clock::now_ms().saturating_sub(DAY_MS)).context("the clock is far off")?;
     let day = Timestamp::from_millisecond(yesterday).context("the clock is far off")?;
     let day = day.to_zoned(TimeZone::UTC).date();
     // Not every year has a 29th of February.

@@ -1,20 +1,25 @@
-//! `ferrozone cluster init` and `add-node`: make each node's directory with configuration, keys and certificates.
+//! `ferrozone cluster init` and `add-node`: make each node's directory with configuration, keys and
+//! certificates.
 //!
 //! ```text
 //!   OUT/ca/      ca.key, ca.pem, cluster.json, credentials.json, nodes.json: for `add-node`; belongs to no server
 //!   OUT/<node>/  node.toml, cluster.json, credentials.json, ca.pem, node.pem, node.key: copied to its host as a whole
 //! ```
 //!
-//! A host is written `host[:port][@rack]`. The port is that of the internal listener (default 9002). S3 listens two
-//! ports below it and the operators' port one below, so several nodes on one host need only one number each.
+//! A host is written `host[:port][@rack]`. The port is that of the internal listener (default
+//! 9002). S3 listens two ports below it and the operators' port one below, so several nodes on one
+//! host need only one number each.
 //!
 //! Invariants:
-//! * A Raft id is given out once. `nodes.json` remembers the next one, even if nodes have been removed since.
-//! * Existing files are not overwritten, except `nodes.json`. Secrets are readable only by their owner.
-//! * A directory appears complete or not at all, so an interrupted command can be repeated. (A killed `init` may leave
-//!   `.OUT.*` beside OUT, which nothing reads.)
-//! * Files of the first voters list the first voters. Files made later list the nodes with OM and SCM that `nodes.json`
-//!   knows at that time. A node that starts for the first time has no other way to find the cluster.
+//! * A Raft id is given out once. `nodes.json` remembers the next one, even if nodes have been
+//!   removed since.
+//! * Existing files are not overwritten, except `nodes.json`. Secrets are readable only by their
+//!   owner.
+//! * A directory appears complete or not at all, so an interrupted command can be repeated. (A
+//!   killed `init` may leave `.OUT.*` beside OUT, which nothing reads.)
+//! * Files of the first voters list the first voters. Files made later list the nodes with OM and
+//!   SCM that `nodes.json` knows at that time. A node that starts for the first time has no other
+//!   way to find the cluster.
 //!
 //! Not here: what the keys mean (`config`, `topology`), how certificates are made (`certificates`).
 
@@ -36,11 +41,13 @@ use crate::fresh_file::FreshDirectory;
 use crate::identity::{Cluster, Credentials, read_json, write_json};
 use crate::topology::{MetaNode, Role};
 
-/// Default port of the internal listener. S3 is then on 9000 and the operators' port on 9001, as without a cluster.
+/// Default port of the internal listener. S3 is then on 9000 and the operators' port on 9001, as
+/// without a cluster.
 const INTERNAL_PORT: u16 = 9002;
 
-/// Maximum number of nodes with OM and SCM that a new node's file lists. That is as many as two groups may have, and
-/// fewer than a node may know (`client::failover`), so that lost nodes cannot crowd out running ones.
+/// Maximum number of nodes with OM and SCM that a new node's file lists. That is as many as two
+/// groups may have, and fewer than a node may know (`client::failover`), so that lost nodes cannot
+/// crowd out running ones.
 const NAMED_MAX: usize = 9;
 
 /// Arguments of `ferrozone cluster`.
@@ -64,7 +71,8 @@ enum ClusterCommand {
 
 #[derive(Debug, Args)]
 struct InitArgs {
-    /// Hosts with OM and SCM: one, three or five. They also take the roles below that have no hosts of their own.
+    /// Hosts with OM and SCM: one, three or five. They also take the roles below that have no hosts
+    /// of their own.
     #[arg(long, value_delimiter = ',', required = true, value_name = "HOST[:PORT][@RACK]")]
     hosts: Vec<HostSpec>,
     /// Hosts with only a datanode.
@@ -101,7 +109,8 @@ struct AddNodeArgs {
     /// Its number in the Raft groups, if it has OM or SCM [default: the next unused one].
     #[arg(long)]
     raft_id: Option<u64>,
-    /// Nodes with OM and SCM that are gone for good. Nodes made from now on will not try to contact them.
+    /// Nodes with OM and SCM that are gone for good. Nodes made from now on will not try to contact
+    /// them.
     #[arg(long, value_delimiter = ',', value_name = "NODES")]
     gone: Vec<String>,
 }
@@ -122,10 +131,12 @@ impl FromStr for HostSpec {
             Ok(address) => address,
             // An IPv6 address alone reads better without brackets.
             Err(_) if host.parse::<Ipv6Addr>().is_ok() => {
-                HostPort::new(&format!("[{host}]:{INTERNAL_PORT}")).map_err(|error| error.to_string())?
+                HostPort::new(&format!("[{host}]:{INTERNAL_PORT}"))
+                    .map_err(|error| error.to_string())?
             }
-            Err(_) => HostPort::new(&format!("{host}:{INTERNAL_PORT}"))
-                .map_err(|_| format!("{text:?} is no host; write HOST, HOST:PORT or HOST:PORT@RACK"))?,
+            Err(_) => HostPort::new(&format!("{host}:{INTERNAL_PORT}")).map_err(|_| {
+                format!("{text:?} is no host; write HOST, HOST:PORT or HOST:PORT@RACK")
+            })?,
         };
         // Two ports below are taken too, and ports under 1024 need privileges.
         if with_port.port() < 1026 {
@@ -136,7 +147,8 @@ impl FromStr for HostSpec {
 }
 
 impl HostSpec {
-    /// Returns the loopback address that it names, if any. Such a node can only be reached from its own machine.
+    /// Returns the loopback address that it names, if any. Such a node can only be reached from its
+    /// own machine.
     fn loopback(&self) -> Option<IpAddr> {
         match self.address.host() {
             "localhost" => Some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
@@ -160,7 +172,8 @@ struct Plan {
     name: String,
     host: HostSpec,
     roles: Vec<Role>,
-    /// Raft id and incarnation of a node with OM or SCM that joins running groups. `None` for other nodes.
+    /// Raft id and incarnation of a node with OM or SCM that joins running groups. `None` for other
+    /// nodes.
     joining: Option<(u64, Uuid)>,
 }
 
@@ -173,7 +186,8 @@ struct Nodes {
     tls: bool,
     /// Number of replicas of a key, unless an operator sets another.
     replication: Replicas,
-    /// Nodes with OM and SCM that a new node's file lists: first voters and later ones, without those that are gone.
+    /// Nodes with OM and SCM that a new node's file lists: first voters and later ones, without
+    /// those that are gone.
     meta: Vec<MetaNode>,
     /// Name and internal address of every node.
     nodes: Vec<(String, HostPort)>,
@@ -212,7 +226,8 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
     let is_one_machine = all.clone().all(|host| host.loopback().is_some());
     if !is_one_machine && all.clone().any(|host| host.loopback().is_some()) {
         bail!(
-            "some hosts are loopback addresses and some are not: nodes of other machines cannot reach the former"
+            "some hosts are loopback addresses and some are not: nodes of other machines cannot \
+             reach the former"
         );
     }
     let nodes = Nodes {
@@ -220,7 +235,8 @@ fn init(args: &InitArgs) -> anyhow::Result<String> {
         data_dir: args.data_dir.clone(),
         tls: args.tls.unwrap_or(!is_one_machine),
         // Three replicas if there are enough datanodes.
-        replication: match plans.iter().filter(|plan| plan.roles.contains(&Role::Datanode)).count() {
+        replication: match plans.iter().filter(|plan| plan.roles.contains(&Role::Datanode)).count()
+        {
             0..3 => Replicas::One,
             _ => Replicas::Three,
         },
@@ -270,7 +286,8 @@ fn plan(args: &InitArgs) -> anyhow::Result<Vec<Plan>> {
     let plans: Vec<Plan> = hosts
         .iter()
         .map(|(host, roles)| {
-            let of_host = hosts.iter().filter(|(other, _)| other.address.host() == host.address.host());
+            let of_host =
+                hosts.iter().filter(|(other, _)| other.address.host() == host.address.host());
             let name = default_name(&host.address, of_host.count() > 1);
             Plan { name, host: host.clone(), roles: roles.clone(), joining: None }
         })
@@ -289,7 +306,8 @@ fn default_name(address: &HostPort, with_port: bool) -> String {
     if with_port { format!("{host}-{}", address.port()) } else { host }
 }
 
-/// Refuses a name that is taken or cannot name a directory, and ports that another node on the host uses.
+/// Refuses a name that is taken or cannot name a directory, and ports that another node on the host
+/// uses.
 fn check_free(taken: &[(String, HostPort)], name: &str, address: &HostPort) -> anyhow::Result<()> {
     let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if name.is_empty() || name.starts_with('.') || name == "ca" || !name.bytes().all(is_legal) {
@@ -304,7 +322,8 @@ fn check_free(taken: &[(String, HostPort)], name: &str, address: &HostPort) -> a
         }
         if other.host() == address.host() && other.port().abs_diff(address.port()) < 3 {
             bail!(
-                "nodes at {other} and {address} would share ports: each takes three, two below its own; leave a gap"
+                "nodes at {other} and {address} would share ports: each takes three, two below \
+                 its own; leave a gap"
             );
         }
     }
@@ -314,8 +333,9 @@ fn check_free(taken: &[(String, HostPort)], name: &str, address: &HostPort) -> a
 fn add_node(args: &AddNodeArgs) -> anyhow::Result<String> {
     let ca = args.from.join("ca");
     let file = ca.join("nodes.json");
-    let mut nodes: Nodes = read_json(&file)?
-        .with_context(|| format!("{} does not exist: is it what `cluster init` made?", file.display()))?;
+    let mut nodes: Nodes = read_json(&file)?.with_context(|| {
+        format!("{} does not exist: is it what `cluster init` made?", file.display())
+    })?;
     let cluster = Cluster::load(&ca.join("cluster.json"))?;
     let credentials: Credentials =
         read_json(&ca.join("credentials.json"))?.context("ca/credentials.json does not exist")?;
@@ -345,7 +365,8 @@ fn add_node(args: &AddNodeArgs) -> anyhow::Result<String> {
         }
         nodes.next_raft_id = raft_id + 1;
     }
-    let plan = Plan { name: name.clone(), host: args.host.clone(), roles: args.roles.clone(), joining };
+    let plan =
+        Plan { name: name.clone(), host: args.host.clone(), roles: args.roles.clone(), joining };
     nodes.nodes = others;
     nodes.nodes.push((name, plan.host.address.clone()));
     forget_gone(&mut nodes.meta, &args.gone)?;
@@ -365,17 +386,24 @@ fn forget_gone(meta: &mut Vec<MetaNode>, gone: &[String]) -> anyhow::Result<()> 
     for name in gone {
         let Some(index) = meta.iter().position(|entry| entry.name == *name) else {
             let known: Vec<&str> = meta.iter().map(|entry| entry.name.as_str()).collect();
-            bail!("--gone {name}: no file names such a node with OM and SCM; there are {}", known.join(", "));
+            bail!(
+                "--gone {name}: no file names such a node with OM and SCM; there are {}",
+                known.join(", ")
+            );
         };
         if meta.len() == 1 {
-            bail!("--gone {name}: a new node would have nobody to ask; there is no other with OM and SCM");
+            bail!(
+                "--gone {name}: a new node would have nobody to ask; there is no other with OM \
+                 and SCM"
+            );
         }
         meta.remove(index);
     }
     Ok(())
 }
 
-/// Adds a node with OM or SCM to those that later files list. It replaces a node that had the same address.
+/// Adds a node with OM or SCM to those that later files list. It replaces a node that had the same
+/// address.
 fn name_meta_node(meta: &mut Vec<MetaNode>, plan: &Plan) {
     let Some((raft_id, incarnation)) = plan.joining else { return };
     let address = plan.host.address.clone();
@@ -417,14 +445,13 @@ fn node_toml(plan: &Plan, nodes: &Nodes, cluster: &Cluster) -> String {
     let roles: Vec<String> = plan.roles.iter().map(|role| quote(role.name())).collect();
     let host = &plan.host;
     let mut text = format!(
-        "# Node {name} of cluster {cluster}. All keys: docs/configuration.md. Relative paths lie beside this file.\n\
-         data_dir = {data_dir}\n\n\
-         [node]\nname = {quoted}\nroles = [{roles}]\nrack = {rack}\n\n\
-         [cluster]\nid = \"{cluster}\"\nkey_file = \"cluster.json\"\ncredentials_file = \"credentials.json\"\n\n\
-         [internal]\ntransport = \"http\"\naddress = \"{internal}\"\nadvertise = \"{advertise}\"\ntls = {tls}\n\
-         certificate = \"node.pem\"\nkey = \"node.key\"\nca = \"ca.pem\"\n\n\
-         # Health, metrics and the admin API. Reached from this machine alone unless you open it.\n\
-         [admin]\naddress = \"{admin}\"\n",
+        "# Node {name} of cluster {cluster}. All keys: docs/configuration.md. Relative paths lie \
+         beside this file.\ndata_dir = {data_dir}\n\n[node]\nname = {quoted}\nroles = [{roles}]\n\
+         rack = {rack}\n\n[cluster]\nid = \"{cluster}\"\nkey_file = \"cluster.json\"\n\
+         credentials_file = \"credentials.json\"\n\n[internal]\ntransport = \"http\"\naddress = \
+         \"{internal}\"\nadvertise = \"{advertise}\"\ntls = {tls}\ncertificate = \"node.pem\"\n\
+         key = \"node.key\"\nca = \"ca.pem\"\n\n# Health, metrics and the admin API. Reached \
+         from this machine alone unless you open it.\n[admin]\naddress = \"{admin}\"\n",
         name = plan.name,
         quoted = quote(&plan.name),
         cluster = cluster.id,
@@ -453,7 +480,9 @@ fn node_toml(plan: &Plan, nodes: &Nodes, cluster: &Cluster) -> String {
         ));
     }
     if let Some((raft_id, incarnation)) = plan.joining {
-        text.push_str("\n# This replica waits to be added: `ferrozone admin add-node` or `replace-node`.\n");
+        text.push_str(
+            "\n# This replica waits to be added: `ferrozone admin add-node` or `replace-node`.\n",
+        );
         for role in [Role::Om, Role::Scm].into_iter().filter(|role| plan.roles.contains(role)) {
             text.push_str(&format!(
                 "[{}]\njoin = true\nraft_id = {raft_id}\nincarnation = \"{incarnation}\"\n",
@@ -465,7 +494,8 @@ fn node_toml(plan: &Plan, nodes: &Nodes, cluster: &Cluster) -> String {
     text.push_str(if is_first {
         "\n# The first voters of OM's and SCM's groups. Later ones are known to Raft.\n"
     } else {
-        "\n# Nodes with OM and SCM when this file was made: whom this node asks at its first start. Then it knows all members.\n"
+        "\n# Nodes with OM and SCM when this file was made: whom this node asks at its first \
+         start. Then it knows all members.\n"
     });
     for entry in &nodes.meta {
         text.push_str(&format!(
@@ -495,7 +525,8 @@ fn tell_init(out: &Path, plans: &[Plan], nodes: &Nodes, credentials: &Credential
     let mut text = String::new();
     if nodes.meta.len().is_multiple_of(2) {
         text.push_str(&format!(
-            "WARNING: {} nodes with OM and SCM survive no more failures than {} would; use an odd number.\n",
+            "WARNING: {} nodes with OM and SCM survive no more failures than {} would; use an \
+             odd number.\n",
             nodes.meta.len(),
             nodes.meta.len() - 1
         ));
@@ -512,9 +543,10 @@ fn tell_init(out: &Path, plans: &[Plan], nodes: &Nodes, credentials: &Credential
     }
     let dir = out.display();
     text.push_str(&format!(
-        "Root access key {}   Secret {}\n  (shown once; kept in {dir}/ca/credentials.json and with every node)\n\
-         Copy {dir}/<node> to each host and there run: ferrozone server --config <node>/node.toml\n\
-         Keep {dir}/ca apart: it is needed to add nodes, and by no server.\n",
+        "Root access key {}   Secret {}\n  (shown once; kept in {dir}/ca/credentials.json and \
+         with every node)\nCopy {dir}/<node> to each host and there run: ferrozone server \
+         --config <node>/node.toml\nKeep {dir}/ca apart: it is needed to add nodes, and by no \
+         server.\n",
         credentials.access_key, credentials.secret_key
     ));
     text
@@ -530,8 +562,9 @@ fn tell_added(out: &Path, plan: &Plan) -> String {
     );
     if let Some((raft_id, _)) = plan.joining {
         text.push_str(&format!(
-            "It has raft id {raft_id} and waits to be added: ferrozone admin add-node {dir}/node.toml\n\
-             or, in the place of a lost one: ferrozone admin replace-node LOST {dir}/node.toml\n"
+            "It has raft id {raft_id} and waits to be added: ferrozone admin add-node \
+             {dir}/node.toml\nor, in the place of a lost one: ferrozone admin replace-node LOST \
+             {dir}/node.toml\n"
         ));
     }
     text
@@ -567,7 +600,8 @@ mod tests {
 
     fn cluster(out: &Path, line: &str) -> anyhow::Result<String> {
         let dir = out.display().to_string();
-        let words = line.split_whitespace().map(|word| if word == "OUT" { dir.as_str() } else { word });
+        let words =
+            line.split_whitespace().map(|word| if word == "OUT" { dir.as_str() } else { word });
         let args = Program::try_parse_from(std::iter::once("cluster").chain(words))?.args;
         match &args.command {
             ClusterCommand::Init(args) => init(args),
@@ -589,7 +623,9 @@ mod tests {
         let told = cluster(&out, line).unwrap();
         assert!(told.contains("Root access key") && !told.contains("WARNING"), "{told}");
         let [m1, m3, d1, g1] = ["m1", "10.0.0.3", "d1", "g1"].map(|node| load(&out, node));
-        assert!(m1.meta == m3.meta && m1.meta == d1.meta && m1.meta == g1.meta && m1.meta.len() == 3);
+        assert!(
+            m1.meta == m3.meta && m1.meta == d1.meta && m1.meta == g1.meta && m1.meta.len() == 3
+        );
         let place = m3.place(Group::Scm).unwrap().unwrap();
         assert_eq!((place.member.raft_id, place.member.address.as_str()), (3, "10.0.0.3:9002"));
         assert_eq!(d1.place(Group::Om).unwrap(), None);
@@ -602,9 +638,13 @@ mod tests {
         assert_eq!(d1.advertised().unwrap().unwrap().as_str(), "d1:9002");
         let ids = [&m1, &d1].map(|config| Cluster::establish(config).unwrap().id);
         assert_eq!(ids[0], ids[1]);
-        for secret in
-            ["ca/ca.key", "ca/cluster.json", "m1/node.key", "m1/cluster.json", "d1/credentials.json"]
-        {
+        for secret in [
+            "ca/ca.key",
+            "ca/cluster.json",
+            "m1/node.key",
+            "m1/cluster.json",
+            "d1/credentials.json",
+        ] {
             let mode = fs::metadata(out.join(secret)).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600, "{secret}");
         }
@@ -636,8 +676,15 @@ mod tests {
         let place = |node: &str| load(&out, node).place(Group::Om).unwrap().unwrap();
         let (m4, m2b) = (place("m4"), place("m2b"));
         assert_eq!((m4.member.raft_id, m2b.member.raft_id), (4, 5));
-        assert!(m4.is_joining && m4.voters.is_empty() && m4.member.incarnation != m2b.member.incarnation);
-        assert_eq!(fs::read(out.join("m1/ca.pem")).unwrap(), fs::read(out.join("m4/ca.pem")).unwrap());
+        assert!(
+            m4.is_joining
+                && m4.voters.is_empty()
+                && m4.member.incarnation != m2b.member.incarnation
+        );
+        assert_eq!(
+            fs::read(out.join("m1/ca.pem")).unwrap(),
+            fs::read(out.join("m4/ca.pem")).unwrap()
+        );
         cluster(&out, "add-node --from OUT --host d9 --roles datanode").unwrap();
         assert_eq!(load(&out, "d9").place(Group::Om).unwrap(), None);
         for (line, part) in [
@@ -662,7 +709,8 @@ mod tests {
             config.meta.iter().map(|entry| entry.address.as_str().to_owned()).collect()
         };
         for host in ["m4", "m5"] {
-            cluster(&out, &format!("add-node --from OUT --host {host} --roles om,scm,admin")).unwrap();
+            cluster(&out, &format!("add-node --from OUT --host {host} --roles om,scm,admin"))
+                .unwrap();
         }
         // A node with OM joins the group, so its own file does not list it.
         assert_eq!(asked("m5"), ["m1:9002", "m2:9002", "m3:9002", "m4:9002"]);
@@ -682,12 +730,19 @@ mod tests {
             assert!(error.contains(part), "{error}");
             assert!(!out.join("d3").exists());
         }
-        assert_eq!(asked("m1"), ["m1:9002", "m2:9002", "m3:9002"], "the first voters stay what they are");
+        assert_eq!(
+            asked("m1"),
+            ["m1:9002", "m2:9002", "m3:9002"],
+            "the first voters stay what they are"
+        );
         for number in 10..30 {
             cluster(&out, &format!("add-node --from OUT --host n{number} --roles om,scm")).unwrap();
         }
         cluster(&out, "add-node --from OUT --host d4 --roles datanode").unwrap();
-        assert_eq!((asked("d4").len(), asked("d4").last().unwrap().as_str()), (NAMED_MAX, "n29:9002"));
+        assert_eq!(
+            (asked("d4").len(), asked("d4").last().unwrap().as_str()),
+            (NAMED_MAX, "n29:9002")
+        );
     }
 
     #[test]
@@ -695,15 +750,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let out = dir.path().join("cluster");
         let nothing = |out: &Path| !out.exists() && fs::read_dir(dir.path()).unwrap().count() == 0;
-        // The second node's name is too long for a directory. By then the files of the first node have been made.
+        // The second node's name is too long for a directory. By then the files of the first node
+        // have been made.
         let long = "h".repeat(253);
         let line = format!("init --hosts m1,{long},{long}:9102 --out OUT");
         let error = format!("{:#}", cluster(&out, &line).unwrap_err());
         assert!(error.contains("create directory") && nothing(&out), "{error}");
         cluster(&out, "init --hosts m1,m2,m3 --out OUT").unwrap();
         let node = "add-node --from OUT --host";
-        let error =
-            cluster(&out, &format!("{node} {long}:9102 --roles datanode --name {long}xyz")).unwrap_err();
+        let error = cluster(&out, &format!("{node} {long}:9102 --roles datanode --name {long}xyz"))
+            .unwrap_err();
         assert!(format!("{error:#}").contains("create a directory"), "{error:#}");
         cluster(&out, &format!("{node} m4 --roles om,scm")).unwrap();
         assert_eq!(load(&out, "m4").place(Group::Om).unwrap().unwrap().member.raft_id, 4);

@@ -1,12 +1,15 @@
-//! The configuration: an optional TOML file of documented keys, overridden by the environment, then by flags.
+//! The configuration: an optional TOML file of documented keys, overridden by the environment, then
+//! by flags.
 //!
-//! [`KEYS`] lists every key with its meaning. An unknown key is an error that names the nearest known one, so a typo
-//! never silently leaves a default in place. `FERROZONE_OM__DELETE_GRACE=10s` sets `om.delete_grace`.
+//! [`KEYS`] lists every key with its meaning. An unknown key is an error that names the nearest
+//! known one, so a typo never silently leaves a default in place. `FERROZONE_OM__DELETE_GRACE=10s`
+//! sets `om.delete_grace`.
 //!
-//! Relative paths in a file start at the file's directory, so that a node's directory can be moved as a whole.
+//! Relative paths in a file start at the file's directory, so that a node's directory can be moved
+//! as a whole.
 //!
-//! Not here: credentials and identities that the first start makes (`identity`); whether the keys of a node in a
-//! cluster fit together (`topology`).
+//! Not here: credentials and identities that the first start makes (`identity`); whether the keys
+//! of a node in a cluster fit together (`topology`).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,7 +30,8 @@ use wire::om::StorageClass;
 
 use crate::topology::{MetaNode, Role};
 
-/// Every key with its meaning, as `docs/configuration.md` lists them. A test compares the list with [`Config`].
+/// Every key with its meaning, as `docs/configuration.md` lists them. A test compares the list with
+/// [`Config`].
 pub(crate) const KEYS: &[(&str, &str)] = &[
     ("data_dir", "directory of everything that is not placed elsewhere by another key"),
     ("buckets", "buckets to create at start, owned by the root user"),
@@ -45,46 +49,61 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ("cluster.key_file", "file with the cluster's id and key, readable by its owner alone"),
     (
         "cluster.marker_dir",
-        "where it is noted that this node's replicas of the metadata have lived, so that a wiped one is noticed: not on \
-         the data's disk [the key file's directory]",
+        "where it is noted that this node's replicas of the metadata have lived, so that a wiped \
+         one is noticed: not on the data's disk [the key file's directory]",
     ),
-    ("cluster.credentials_file", "file with the root user's credentials, readable by its owner alone"),
+    (
+        "cluster.credentials_file",
+        "file with the root user's credentials, readable by its owner alone",
+    ),
     ("s3.address", "where S3 is served; port 0 takes a free one"),
     ("s3.region", "region of this service in answers and scopes"),
     ("s3.strict_region", "refuse signatures for another region"),
-    ("s3.sigv2_presign", "accept presigned URLs of Signature Version 2 (old aws cli and boto3 make them)"),
+    (
+        "s3.sigv2_presign",
+        "accept presigned URLs of Signature Version 2 (old aws cli and boto3 make them)",
+    ),
     (
         "s3.sigv2_header",
-        "accept Signature Version 2 in the Authorization header too (git-annex, NAS boxes); needs s3.sigv2_presign",
+        "accept Signature Version 2 in the Authorization header too (git-annex, NAS boxes); \
+         needs s3.sigv2_presign",
     ),
     (
         "s3.new_buckets_open",
-        "buckets created over S3 have ACLs and no block of public access, as on AWS before April 2023; older programs expect this",
+        "buckets created over S3 have ACLs and no block of public access, as on AWS before April \
+         2023; older programs expect this",
     ),
     (
         "s3.single_replica_classes",
-        "storage classes whose objects have one replica; those of others have as many as the bucket says. The same on gateways and meta nodes, for lifecycle rules",
+        "storage classes whose objects have one replica; those of others have as many as the \
+         bucket says. The same on gateways and meta nodes, for lifecycle rules",
     ),
     (
         "s3.customer_keys_without_tls",
-        "accept encryption keys of clients (SSE-C) without TLS from other hosts too; AWS refuses them, because others could read them on their way",
+        "accept encryption keys of clients (SSE-C) without TLS from other hosts too; AWS refuses \
+         them, because others could read them on their way",
     ),
     ("s3.domains", "domains under which <bucket>.<domain> names a bucket (virtual-host style)"),
     (
         "s3.website_domains",
-        "domains under which <bucket>.<domain> shows a bucket as a website; the S3 API is not served there",
+        "domains under which <bucket>.<domain> shows a bucket as a website; the S3 API is not \
+         served there",
     ),
     (
         "s3.connections_max",
-        "connections served at once, of which one user may have about two thirds; never more than half of the files the process may open",
+        "connections served at once, of which one user may have about two thirds; never more \
+         than half of the files the process may open",
     ),
     (
         "s3.trusted_proxies",
-        "addresses or networks (10.0.0.0/8) of reverse proxies: connections from one address are limited until they carry a signed request, but not from these; their X-Forwarded-Proto and X-Forwarded-For are believed",
+        "addresses or networks (10.0.0.0/8) of reverse proxies: connections from one address are \
+         limited until they carry a signed request, but not from these; their X-Forwarded-Proto \
+         and X-Forwarded-For are believed",
     ),
     (
         "s3.body_memory",
-        "memory for uploads in flight, of which each user has a share; downloads may take half as much besides, and so may XML bodies and listings",
+        "memory for uploads in flight, of which each user has a share; downloads may take half \
+         as much besides, and so may XML bodies and listings",
     ),
     ("s3.shutdown_deadline", "requests still running are cut off so long after a signal"),
     ("s3.certificate", "PEM file with the certificate chain of the S3 port: then it speaks HTTPS"),
@@ -94,15 +113,20 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
         "directory for the operators' log of requests: a line of JSON for each, files for each day",
     ),
     ("s3.access_log_days", "files of the operators' log are kept for so many days"),
-    ("s3.access_log_size", "maximum size of all these files together: the oldest are deleted first"),
+    (
+        "s3.access_log_size",
+        "maximum size of all these files together: the oldest are deleted first",
+    ),
     (
         "s3.bucket_log_interval",
-        "how often each gateway writes the access logs of buckets whose owners have turned them on (PutBucketLogging)",
+        "how often each gateway writes the access logs of buckets whose owners have turned them \
+         on (PutBucketLogging)",
     ),
     ("s3.witness", "answers name the commit index a checker needs: for tests"),
     (
         "vault.address",
-        "URL of HashiCorp Vault or OpenBao: then its transit engine has the named encryption keys (SSE-KMS)",
+        "URL of HashiCorp Vault or OpenBao: then its transit engine has the named encryption \
+         keys (SSE-KMS)",
     ),
     (
         "vault.token_file",
@@ -110,16 +134,24 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ),
     (
         "vault.ca",
-        "PEM file with the authorities that may sign its certificate [default: those of the machine]",
+        "PEM file with the authorities that may sign its certificate [default: those of the \
+         machine]",
     ),
     ("vault.engine", "path of the transit engine"),
-    ("admin.address", "where health, metrics and the admin API are served; port 0 takes a free one"),
-    ("admin.certificate", "PEM file with the certificate chain of the operators' port: then it speaks HTTPS"),
+    (
+        "admin.address",
+        "where health, metrics and the admin API are served; port 0 takes a free one",
+    ),
+    (
+        "admin.certificate",
+        "PEM file with the certificate chain of the operators' port: then it speaks HTTPS",
+    ),
     ("admin.key", "PEM file with its private key"),
     ("admin.disk_full_percent", "the status warns of a disk that is fuller than this"),
     (
         "console.address",
-        "where the web console is served, in a cluster only if this is set; port 0 takes a free one",
+        "where the web console is served, in a cluster only if this is set; port 0 takes a free \
+         one",
     ),
     (
         "console.certificate",
@@ -128,7 +160,8 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ("console.key", "PEM file with its private key"),
     (
         "console.s3_url",
-        "URL of S3 in links that the console makes to share objects [default: the S3 port under the name by which the browser found the console]",
+        "URL of S3 in links that the console makes to share objects [default: the S3 port under \
+         the name by which the browser found the console]",
     ),
     (
         "internal.transport",
@@ -144,21 +177,29 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ("internal.key", "PEM file with its private key"),
     ("internal.ca", "PEM file with the authority that signed all nodes' certificates"),
     ("meta.name", "[[meta]]: node.name of a node with OM and SCM when this file was made"),
-    ("meta.raft_id", "[[meta]]: its number in the Raft groups of OM and SCM, never used again for another"),
+    (
+        "meta.raft_id",
+        "[[meta]]: its number in the Raft groups of OM and SCM, never used again for another",
+    ),
     ("meta.address", "[[meta]]: host:port of its internal listener"),
     ("meta.incarnation", "[[meta]]: UUID of its first life; `ferrozone cluster init` draws it"),
     ("om.raft_id", "this node's number in OM's Raft group [default: that of its [[meta]] entry]"),
     ("om.join", "this node waits to be added to OM's running group"),
-    ("om.incarnation", "with om.join: UUID of this replica's life; `ferrozone cluster add-node` draws it"),
+    (
+        "om.incarnation",
+        "with om.join: UUID of this replica's life; `ferrozone cluster add-node` draws it",
+    ),
     (
         "om.replication",
-        "replicas of keys of class STANDARD, one or three, until an operator sets the cluster's default; the same on all nodes",
+        "replicas of keys of class STANDARD, one or three, until an operator sets the cluster's \
+         default; the same on all nodes",
     ),
     ("om.dir", "directory of OM's log and state"),
     ("om.cache", "memory for OM's state"),
     (
         "om.delete_grace",
-        "how long freed blocks are kept for readers that still hold their list; 1h becomes 32 min while a datanode is more than 90% full",
+        "how long freed blocks are kept for readers that still hold their list; 1h becomes 32 \
+         min while a datanode is more than 90% full",
     ),
     (
         "om.open_key_expire_after",
@@ -168,13 +209,20 @@ pub(crate) const KEYS: &[(&str, &str)] = &[
     ("om.deletion_interval", "how often freed blocks are handed to SCM"),
     (
         "om.lifecycle_day",
-        "length of a day in lifecycle rules: shorter only for tests, because objects are then deleted that much earlier",
+        "length of a day in lifecycle rules: shorter only for tests, because objects are then \
+         deleted that much earlier",
     ),
-    ("om.lifecycle_day_in_cluster", "allow a shorter om.lifecycle_day in a cluster of several hosts too"),
+    (
+        "om.lifecycle_day_in_cluster",
+        "allow a shorter om.lifecycle_day in a cluster of several hosts too",
+    ),
     ("om.log_segment", "size of a segment of the Raft logs of OM and SCM"),
     ("scm.raft_id", "this node's number in SCM's Raft group [default: that of its [[meta]] entry]"),
     ("scm.join", "this node waits to be added to SCM's running group"),
-    ("scm.incarnation", "with scm.join: UUID of this replica's life; `ferrozone cluster add-node` draws it"),
+    (
+        "scm.incarnation",
+        "with scm.join: UUID of this replica's life; `ferrozone cluster add-node` draws it",
+    ),
     ("scm.dir", "directory of SCM's log and state"),
     ("scm.container_size", "a container is closed at this size: 2GiB to 16GiB; smaller for tests"),
     ("scm.open_containers", "containers written at once per replication type"),
@@ -220,7 +268,8 @@ impl FromStr for Size {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let size = bytesize::ByteSize::from_str(text);
-        size.map(|size| Self(size.as_u64())).map_err(|_| format!("{text:?} is no size; write 64MiB or 5GiB"))
+        size.map(|size| Self(size.as_u64()))
+            .map_err(|_| format!("{text:?} is no size; write 64MiB or 5GiB"))
     }
 }
 
@@ -420,7 +469,8 @@ impl Default for S3 {
             domains: vec!["localhost".to_owned()],
             // Browsers send all names under localhost to this machine.
             website_domains: vec!["s3-website.localhost".to_owned()],
-            // Each connection takes one open file. This is half of the usual hard limits or far less.
+            // Each connection takes one open file. This is half of the usual hard limits or far
+            // less.
             connections_max: 4096,
             trusted_proxies: Vec::new(),
             // Keeps the whole server under 256 MiB of memory with 64 large uploads.
@@ -673,14 +723,17 @@ impl Config {
                     .with_context(|| format!("read configuration {}", file.display()))?;
                 let table: toml::Table = toml::from_str(&text)
                     .with_context(|| format!("parse configuration {}", file.display()))?;
-                check_keys("", &table).with_context(|| format!("configuration {}", file.display()))?;
+                check_keys("", &table)
+                    .with_context(|| format!("configuration {}", file.display()))?;
                 table
             }
             None => toml::Table::new(),
         };
         let data_dir_is_given = table.contains_key("data_dir");
         for (name, value) in environment {
-            let Some(path) = name.strip_prefix(ENVIRONMENT_PREFIX).filter(|path| path.contains("__")) else {
+            let Some(path) =
+                name.strip_prefix(ENVIRONMENT_PREFIX).filter(|path| path.contains("__"))
+            else {
                 continue;
             };
             set(&mut table, &path.to_lowercase(), &value)
@@ -694,7 +747,8 @@ impl Config {
         Ok(config)
     }
 
-    /// Resolves relative paths against the file's directory. The default data directory stays where the program runs.
+    /// Resolves relative paths against the file's directory. The default data directory stays where
+    /// the program runs.
     fn resolve_paths(&mut self, dir: &Path, data_dir_is_given: bool) {
         if data_dir_is_given {
             self.data_dir = dir.join(&self.data_dir);
@@ -779,13 +833,17 @@ impl Config {
         let day = self.om.lifecycle_day;
         let whole_ms = Day::REAL.ms();
         if !(100..=whole_ms).contains(&day.as_ms()) {
-            bail!("om.lifecycle_day is {}; it must be 24h, or for tests 100ms to 24h", String::from(day));
+            bail!(
+                "om.lifecycle_day is {}; it must be 24h, or for tests 100ms to 24h",
+                String::from(day)
+            );
         }
         let hosts: BTreeSet<&str> = self.meta.iter().map(|meta| meta.address.host()).collect();
         if day.as_ms() < whole_ms && hosts.len() > 1 && !self.om.lifecycle_day_in_cluster {
             bail!(
-                "om.lifecycle_day is shorter than 24h in a cluster of several hosts: lifecycle rules would delete objects too \
-                 early. Remove it, or set om.lifecycle_day_in_cluster = true if all data is for tests"
+                "om.lifecycle_day is shorter than 24h in a cluster of several hosts: lifecycle \
+                 rules would delete objects too early. Remove it, or set \
+                 om.lifecycle_day_in_cluster = true if all data is for tests"
             );
         }
         Ok(())
@@ -795,11 +853,12 @@ impl Config {
     fn check_domains(&self) -> anyhow::Result<()> {
         for domain in &self.s3.domains {
             let lower = format!(".{}", domain.to_ascii_lowercase());
-            let is_below = |site: &&String| lower.ends_with(&format!(".{}", site.to_ascii_lowercase()));
+            let is_below =
+                |site: &&String| lower.ends_with(&format!(".{}", site.to_ascii_lowercase()));
             if let Some(site) = self.s3.website_domains.iter().find(is_below) {
                 bail!(
-                    "s3.domains has {domain}, but all names under {site} are websites (s3.website_domains). Give one of them \
-                     another domain"
+                    "s3.domains has {domain}, but all names under {site} are websites \
+                     (s3.website_domains). Give one of them another domain"
                 );
             }
         }
@@ -809,7 +868,8 @@ impl Config {
     /// Refuses a URL to which no path can be added.
     fn check_console(&self) -> anyhow::Result<()> {
         let Some(url) = &self.console.s3_url else { return Ok(()) };
-        let parsed: axum::http::Uri = url.parse().with_context(|| format!("console.s3_url: {url}"))?;
+        let parsed: axum::http::Uri =
+            url.parse().with_context(|| format!("console.s3_url: {url}"))?;
         let is_http = matches!(parsed.scheme_str(), Some("http" | "https"));
         if !is_http || parsed.path() != "/" || parsed.query().is_some() {
             bail!("console.s3_url is {url}; write https://s3.example.com, without a path");
@@ -820,15 +880,18 @@ impl Config {
     /// Returns the reverse proxies in front of the S3 port.
     pub(crate) fn trusted_proxies(&self) -> anyhow::Result<Vec<Network>> {
         let proxies = self.s3.trusted_proxies.iter();
-        proxies.map(|text| text.parse().map_err(|why| anyhow!("s3.trusted_proxies: {why}"))).collect()
+        proxies
+            .map(|text| text.parse().map_err(|why| anyhow!("s3.trusted_proxies: {why}")))
+            .collect()
     }
 
     /// Returns the storage classes whose objects have one replica.
     pub(crate) fn single_replica_classes(&self) -> anyhow::Result<Vec<StorageClass>> {
         let find = |name: &String| {
             let known = StorageClass::ALL.map(StorageClass::name).join(", ");
-            StorageClass::from_name(name)
-                .ok_or_else(|| anyhow!("s3.single_replica_classes: there is no class {name}, only {known}"))
+            StorageClass::from_name(name).ok_or_else(|| {
+                anyhow!("s3.single_replica_classes: there is no class {name}, only {known}")
+            })
         };
         self.s3.single_replica_classes.iter().map(find).collect()
     }
@@ -838,7 +901,8 @@ impl Config {
         self.cluster.key_file.clone().unwrap_or_else(|| self.data_dir.join("cluster.json"))
     }
 
-    /// Returns the directory of the markers that record which replicas of the metadata this node has had.
+    /// Returns the directory of the markers that record which replicas of the metadata this node
+    /// has had.
     pub(crate) fn marker_dir(&self) -> PathBuf {
         let given = self.cluster.marker_dir.clone();
         let beside = || self.cluster_file().parent().map(Path::to_owned);
@@ -891,7 +955,8 @@ fn check_keys(prefix: &str, table: &toml::Table) -> anyhow::Result<()> {
 }
 
 fn nearest(path: &str) -> &'static str {
-    let distance = |key: &str| (strsim::damerau_levenshtein(key, path) * 100) / key.len().max(path.len());
+    let distance =
+        |key: &str| (strsim::damerau_levenshtein(key, path) * 100) / key.len().max(path.len());
     KEYS.iter().map(|(key, _)| *key).min_by_key(|key| distance(key)).expect("there are keys")
 }
 
@@ -905,7 +970,8 @@ fn set(table: &mut toml::Table, path: &str, value: &str) -> anyhow::Result<()> {
     let (section, name) = dotted.split_once('.').expect("the prefix test asked for a section");
     let section = table.entry(section).or_insert_with(|| toml::Value::Table(toml::Table::new()));
     let section = section.as_table_mut().context("is not a section")?;
-    // A number, boolean or list reads as TOML. Anything else is text, and so is a number if the key takes only text.
+    // A number, boolean or list reads as TOML. Anything else is text, and so is a number if the key
+    // takes only text.
     let parsed = toml::from_str::<toml::Table>(&format!("value = {value}")).ok();
     let parsed = parsed.and_then(|mut table| table.remove("value"));
     let text = toml::Value::String(value.to_owned());
@@ -933,7 +999,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("node.toml");
         std::fs::write(&file, text).unwrap();
-        let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let environment =
+            environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         Config::load(Some(&file), environment)
     }
 
@@ -987,9 +1054,13 @@ mod tests {
         let mut seen = Vec::new();
         for (name, value) in &table {
             match value {
-                toml::Value::Table(section) => seen.extend(section.keys().map(|key| format!("{name}.{key}"))),
+                toml::Value::Table(section) => {
+                    seen.extend(section.keys().map(|key| format!("{name}.{key}")))
+                }
                 toml::Value::Array(items) if items.first().is_some_and(toml::Value::is_table) => {
-                    seen.extend(items[0].as_table().unwrap().keys().map(|key| format!("{name}.{key}")));
+                    seen.extend(
+                        items[0].as_table().unwrap().keys().map(|key| format!("{name}.{key}")),
+                    );
                 }
                 _ => seen.push(name.clone()),
             }
@@ -1012,7 +1083,10 @@ mod tests {
     #[test]
     fn unknown_key_names_the_nearest() {
         let error = format!("{:#}", load("[om]\ndelete_grase = \"1h\"", &[]).unwrap_err());
-        assert!(error.contains("unknown key `om.delete_grase`; did you mean `om.delete_grace`?"), "{error}");
+        assert!(
+            error.contains("unknown key `om.delete_grase`; did you mean `om.delete_grace`?"),
+            "{error}"
+        );
         let error = format!("{:#}", load("bucket = []", &[]).unwrap_err());
         assert!(error.contains("did you mean `buckets`?"), "{error}");
         let error = format!("{:#}", load("", &[("FERROZONE_S3__REGIN", "x")]).unwrap_err());
@@ -1047,7 +1121,8 @@ mod tests {
         assert_eq!((config.node.name.as_str(), config.node.rack.as_str()), ("17", "true"));
         assert!(config.om_dir().ends_with("0x10"));
         assert_eq!((config.s3.region.as_str(), config.s3.connections_max), ("quoted", 17));
-        let error = format!("{:#}", load("", &[("FERROZONE_S3__CONNECTIONS_MAX", "-1")]).unwrap_err());
+        let error =
+            format!("{:#}", load("", &[("FERROZONE_S3__CONNECTIONS_MAX", "-1")]).unwrap_err());
         assert!(error.contains("-1"), "{error}");
     }
 
@@ -1067,7 +1142,9 @@ mod tests {
         };
         assert_eq!(check(["a", "a"], false), Ok(()));
         assert_eq!(check(["a", "b"], true), Ok(()));
-        assert!(check(["a", "b"], false).unwrap_err().contains("om.lifecycle_day_in_cluster = true"));
+        assert!(
+            check(["a", "b"], false).unwrap_err().contains("om.lifecycle_day_in_cluster = true")
+        );
     }
 
     #[test]
@@ -1086,7 +1163,8 @@ mod tests {
             ("[console]\ns3_url = \"s3.example.com\"", "write https://s3.example.com"),
             ("[console]\ns3_url = \"https://a.test/s3\"", "without a path"),
             (
-                "[[users]]\nid = \"u\"\ndisplay_name = \"u\"\naccess_key = \"k\"\nsecret_key = \"s\"",
+                "[[users]]\nid = \"u\"\ndisplay_name = \"u\"\naccess_key = \"k\"\nsecret_key = \
+                 \"s\"",
                 "needs 3 characters",
             ),
         ] {

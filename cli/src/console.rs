@@ -1,4 +1,5 @@
-//! Leads the web console and operators to the gateway of this process, and the console to its admin API.
+//! Leads the web console and operators to the gateway of this process, and the console to its admin
+//! API.
 //!
 //! Not here: what the console does (the crate `web-console`), its port (see `server`).
 
@@ -23,7 +24,8 @@ use wire::status::{Failure, Status};
 /// Time between two measurements of the space on all disks.
 const SPACE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The gateway of this process, once it serves. It must end with its last request, so nobody keeps it here.
+/// The gateway of this process, once it serves. It must end with its last request, so nobody keeps
+/// it here.
 #[derive(Default)]
 pub(crate) struct OwnGateway(OnceLock<Weak<Gateway>>);
 
@@ -34,10 +36,13 @@ impl OwnGateway {
         let _ = self.0.set(Arc::downgrade(gateway));
     }
 
-    /// Tells the gateway again and again how much space the datanodes have, because it cannot ask SCM itself.
+    /// Tells the gateway again and again how much space the datanodes have, because it cannot ask
+    /// SCM itself.
     pub(crate) async fn watch_space(self: Arc<Self>, scm: Arc<dyn ScmService>) {
         loop {
-            if let (Ok(datanodes), Some(gateway)) = (call_scm(&*scm, ListDatanodes {}).await, self.get()) {
+            if let (Ok(datanodes), Some(gateway)) =
+                (call_scm(&*scm, ListDatanodes {}).await, self.get())
+            {
                 gateway.remember_space(space_of(&datanodes));
             }
             tokio::time::sleep(SPACE_INTERVAL).await;
@@ -50,7 +55,8 @@ impl OwnGateway {
 }
 
 fn space_of(datanodes: &[DatanodeInfo]) -> Space {
-    let disks = datanodes.iter().flat_map(|datanode| &datanode.disks).filter(|disk| !disk.is_failed);
+    let disks =
+        datanodes.iter().flat_map(|datanode| &datanode.disks).filter(|disk| !disk.is_failed);
     disks.fold(Space { used_bytes: 0, capacity_bytes: 0 }, |sum, disk| Space {
         used_bytes: sum.used_bytes + disk.capacity_bytes.saturating_sub(disk.available_bytes),
         capacity_bytes: sum.capacity_bytes + disk.capacity_bytes,
@@ -66,7 +72,11 @@ impl GatewayService for OwnGateway {
 }
 
 /// Returns the console's routes. `api` is the admin API, once it is there.
-pub(crate) fn router(settings: Settings, gateway: Arc<OwnGateway>, api: Arc<OnceLock<Router>>) -> Router {
+pub(crate) fn router(
+    settings: Settings,
+    gateway: Arc<OwnGateway>,
+    api: Arc<OnceLock<Router>>,
+) -> Router {
     let is_secure = settings.is_secure;
     web_console::router(Arc::new(Doors { gateway, api, is_secure }), settings)
 }

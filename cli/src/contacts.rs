@@ -1,12 +1,14 @@
 //! Remembers the addresses of OM's and SCM's replicas over restarts.
 //!
-//! The configuration names only the first members of the cluster. Later ones are known to Raft, so a node that starts
-//! when the first ones are gone would not find the cluster. Therefore every node regularly asks for the members and
-//! saves their addresses beside its data.
+//! The configuration names only the first members of the cluster. Later ones are known to Raft, so
+//! a node that starts when the first ones are gone would not find the cluster. Therefore every node
+//! regularly asks for the members and saves their addresses beside its data.
 //!
 //! Invariants:
-//! * The file is a hint. A node that it names must still answer with the cluster's key, and lead or name the leader.
-//! * A member that left stays in the file until another one answers. At most [`CONTACTS_MAX`] are remembered.
+//! * The file is a hint. A node that it names must still answer with the cluster's key, and lead or
+//!   name the leader.
+//! * A member that left stays in the file until another one answers. At most [`CONTACTS_MAX`] are
+//!   remembered.
 //!
 //! Not here: who leads (the crate `client`).
 
@@ -35,7 +37,8 @@ pub(crate) fn file(data_dir: &Path) -> PathBuf {
     data_dir.join("contacts.json")
 }
 
-/// Reads the remembered addresses. If the file cannot be read there are none, and the configured ones still work.
+/// Reads the remembered addresses. If the file cannot be read there are none, and the configured
+/// ones still work.
 pub(crate) fn read(file: &Path) -> Vec<HostPort> {
     match read_json::<Vec<HostPort>>(file) {
         Ok(contacts) => contacts.unwrap_or_default().into_iter().take(CONTACTS_MAX).collect(),
@@ -46,21 +49,28 @@ pub(crate) fn read(file: &Path) -> Vec<HostPort> {
     }
 }
 
-/// Regularly asks for the members, tells the clients, and saves them. If no node answers, it logs which ones were
-/// asked, because the configuration may name the wrong ones.
-pub(crate) async fn keep(om: Arc<OmClient>, scm: Arc<ScmClient>, configured: Vec<HostPort>, file: PathBuf) {
+/// Regularly asks for the members, tells the clients, and saves them. If no node answers, it logs
+/// which ones were asked, because the configuration may name the wrong ones.
+pub(crate) async fn keep(
+    om: Arc<OmClient>,
+    scm: Arc<ScmClient>,
+    configured: Vec<HostPort>,
+    file: PathBuf,
+) {
     let mut written: BTreeSet<HostPort> = read(&file).into_iter().collect();
     let mut silence = Silence::default();
     loop {
-        let (of_om, of_scm) = (call_om(&*om, GetGroup {}).await, call_scm(&*scm, GetGroup {}).await);
+        let (of_om, of_scm) =
+            (call_om(&*om, GetGroup {}).await, call_scm(&*scm, GetGroup {}).await);
         if let Some(error) = silence.error_to_tell(&of_om, &of_scm) {
             let asked: Vec<&str> = configured.iter().map(HostPort::as_str).collect();
             tracing::warn!(
                 asked = asked.join(", "),
                 asks = silence.asks,
                 %error,
-                "no node with OM and SCM answers: start them, or see whether this host reaches them; if they have other \
-                 addresses now, write these into the [[meta]] entries of this node's configuration and start it anew"
+                "no node with OM and SCM answers: start them, or see whether this host reaches \
+                 them; if they have other addresses now, write these into the [[meta]] entries \
+                 of this node's configuration and start it anew"
             );
         }
         let groups = [of_om.ok(), of_scm.ok()];
@@ -69,12 +79,16 @@ pub(crate) async fn keep(om: Arc<OmClient>, scm: Arc<ScmClient>, configured: Vec
             om.learn(address);
             scm.learn(address);
         }
-        // If only one group answered, saving would forget the other. A replica that waits to be added knows no members.
-        let is_whole = groups.iter().all(|group| group.as_ref().is_some_and(|group| group.leader.is_some()));
+        // If only one group answered, saving would forget the other. A replica that waits to be
+        // added knows no members.
+        let is_whole =
+            groups.iter().all(|group| group.as_ref().is_some_and(|group| group.leader.is_some()));
         if is_whole && found != written {
             match write_json(&file, &found.iter().take(CONTACTS_MAX).collect::<Vec<_>>()) {
                 Ok(()) => written = found,
-                Err(error) => tracing::warn!(error = format!("{error:#}"), "contacts are not remembered"),
+                Err(error) => {
+                    tracing::warn!(error = format!("{error:#}"), "contacts are not remembered")
+                }
             }
         }
         tokio::time::sleep(ASK_INTERVAL).await;
@@ -90,7 +104,8 @@ struct Silence {
 }
 
 impl Silence {
-    /// Records the outcomes of a request to both groups. Returns the error if it is time to warn that neither answers.
+    /// Records the outcomes of a request to both groups. Returns the error if it is time to warn
+    /// that neither answers.
     fn error_to_tell<'a, T, E>(
         &mut self,
         of_om: &Result<T, impl Sized>,
@@ -100,7 +115,8 @@ impl Silence {
         of_scm.as_ref().err().filter(|_| is_to_be_told)
     }
 
-    /// Records a request and returns whether to warn: after the first unanswered one, then at growing intervals.
+    /// Records a request and returns whether to warn: after the first unanswered one, then at
+    /// growing intervals.
     fn is_to_be_told(&mut self, is_silence: bool) -> bool {
         if !is_silence {
             *self = Self::default();
@@ -136,8 +152,9 @@ mod tests {
     fn an_answer_of_either_group_ends_a_silence() {
         for (of_om, of_scm) in [(Ok(()), Ok(())), (Err("om"), Ok(())), (Ok(()), Err("scm"))] {
             let mut silence = Silence::default();
-            let told =
-                (0..100).filter_map(|_| silence.error_to_tell(&Err::<(), _>("om"), &Err("scm"))).count();
+            let told = (0..100)
+                .filter_map(|_| silence.error_to_tell(&Err::<(), _>("om"), &Err("scm")))
+                .count();
             assert_eq!(told, 7);
             assert_eq!(silence.error_to_tell(&of_om, &of_scm), None);
             assert_eq!(silence.error_to_tell(&Err::<(), _>("om"), &Err("scm")), Some(&"scm"));

@@ -59,9 +59,8 @@ impl Endpoints {
     pub(crate) fn credentials(data_dir: &Path) -> anyhow::Result<Credentials> {
         let endpoints: Option<Self> = read_json(&Self::file(data_dir))?;
         match endpoints.and_then(|endpoints| endpoints.credentials_file) {
-            Some(file) => {
-                read_json(&file)?.with_context(|| format!("{} does not exist any more", file.display()))
-            }
+            Some(file) => read_json(&file)?
+                .with_context(|| format!("{} does not exist any more", file.display())),
             None => Credentials::load(data_dir),
         }
     }
@@ -74,19 +73,27 @@ pub(crate) fn run(args: &EnvArgs) -> anyhow::Result<()> {
     let endpoints: Endpoints = read_json(&Endpoints::file(data_dir))?
         .with_context(|| format!("no server has run in {}", data_dir.display()))?;
     if endpoints.s3.is_empty() {
-        bail!("the server in {} has no gateway: name the directory of one that has", data_dir.display());
+        bail!(
+            "the server in {} has no gateway: name the directory of one that has",
+            data_dir.display()
+        );
     }
     print!("{}", settings(args.format, &credentials, &endpoints)?);
     Ok(())
 }
 
-fn settings(format: Format, credentials: &Credentials, endpoints: &Endpoints) -> anyhow::Result<String> {
+fn settings(
+    format: Format,
+    credentials: &Credentials,
+    endpoints: &Endpoints,
+) -> anyhow::Result<String> {
     let Credentials { access_key, secret_key } = credentials;
     let Endpoints { s3, region, .. } = endpoints;
     Ok(match format {
         Format::Sh => format!(
             "export AWS_ENDPOINT_URL={}\nexport S3_ENDPOINT_URL={}\nexport AWS_ACCESS_KEY_ID={}\n\
-             export AWS_SECRET_ACCESS_KEY={}\nexport AWS_DEFAULT_REGION={}\nexport AWS_REGION={}\n",
+             export AWS_SECRET_ACCESS_KEY={}\nexport AWS_DEFAULT_REGION={}\nexport \
+             AWS_REGION={}\n",
             quoted(s3),
             // s5cmd reads this one.
             quoted(s3),
@@ -103,19 +110,22 @@ fn settings(format: Format, credentials: &Credentials, endpoints: &Endpoints) ->
             format!("{}\n", serde_json::to_string_pretty(&object)?)
         }
         Format::Aws => format!(
-            "[profile ferrozone]\nregion = {region}\nendpoint_url = {s3}\naws_access_key_id = {access_key}\n\
-             aws_secret_access_key = {secret_key}\ns3 =\n    addressing_style = path\n"
+            "[profile ferrozone]\nregion = {region}\nendpoint_url = {s3}\naws_access_key_id = \
+             {access_key}\naws_secret_access_key = {secret_key}\ns3 =\n    addressing_style = \
+             path\n"
         ),
         Format::Rclone => format!(
             "[ferrozone]\ntype = s3\nprovider = Other\nendpoint = {s3}\nregion = {region}\n\
-             access_key_id = {access_key}\nsecret_access_key = {secret_key}\nforce_path_style = true\n"
+             access_key_id = {access_key}\nsecret_access_key = {secret_key}\nforce_path_style = \
+             true\n"
         ),
     })
 }
 
 /// Quotes a word for a POSIX shell.
 fn quoted(text: &str) -> String {
-    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:".contains(&byte));
+    let is_plain =
+        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:".contains(&byte));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', "'\\''")) }
 }
 

@@ -1,7 +1,7 @@
 //! Refuses to begin a store in a directory of another object store.
 //!
-//! Somebody who replaces MinIO by Ferrozone and keeps the volume expects the old buckets. An empty store would look like
-//! lost data to them, and to a client that synchronises from it.
+//! Somebody who replaces MinIO by Ferrozone and keeps the volume expects the old buckets. An empty
+//! store would look like lost data to them, and to a client that synchronises from it.
 //!
 //! Invariant: a directory in which this server has data already is never refused.
 
@@ -27,7 +27,8 @@ const MARKERS: [(&str, &str); 8] = [
 /// Maximum number of entries of a directory that are searched for the drives of another store.
 const ENTRIES_MAX: usize = 1000;
 
-/// Checks every directory that the server would write to. Call this before anything is created or changed there.
+/// Checks every directory that the server would write to. Call this before anything is created or
+/// changed there.
 pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
     let mut dirs = vec![config.data_dir.clone(), config.om_dir(), config.scm_dir()];
     dirs.extend(config.disk_dirs());
@@ -40,8 +41,9 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
     for dir in &dirs {
         if is_range_of_drives(dir) && !dir.exists() {
             bail!(
-                "{} looks like a range of MinIO's drives, which Ferrozone neither expands nor reads. Name one empty \
-                 directory, and further disks in datanode.dirs. `ferrozone mirror` copies the buckets of a running MinIO",
+                "{} looks like a range of MinIO's drives, which Ferrozone neither expands nor \
+                 reads. Name one empty directory, and further disks in datanode.dirs. `ferrozone \
+                 mirror` copies the buckets of a running MinIO",
                 dir.display()
             );
         }
@@ -49,9 +51,10 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
         let Some((marker, store)) = find_marker(dir) else { continue };
         if !dirs.iter().any(|own| own.starts_with(dir) && has_data(own)) {
             bail!(
-                "{} holds data of {store} ({}). Ferrozone cannot read that format and would start as an empty store. \
-                 Nothing was changed. Start {store} on this directory and Ferrozone on an empty one, then copy the \
-                 buckets: ferrozone mirror --source-endpoint URL s3:// (docs/mirror.md)",
+                "{} holds data of {store} ({}). Ferrozone cannot read that format and would \
+                 start as an empty store. Nothing was changed. Start {store} on this directory \
+                 and Ferrozone on an empty one, then copy the buckets: ferrozone mirror \
+                 --source-endpoint URL s3:// (docs/mirror.md)",
                 dir.display(),
                 marker.display()
             );
@@ -61,7 +64,8 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Looks for a marker in a directory and in those directly below it, because MinIO often has one for each drive.
+/// Looks for a marker in a directory and in those directly below it, because MinIO often has one
+/// for each drive.
 fn find_marker(dir: &Path) -> Option<(PathBuf, &'static str)> {
     // Whoever opens an unreadable directory reports that better.
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten().take(ENTRIES_MAX);
@@ -74,5 +78,8 @@ fn find_marker(dir: &Path) -> Option<(PathBuf, &'static str)> {
 /// Returns whether a path is written like `/data{1...4}`.
 fn is_range_of_drives(dir: &Path) -> bool {
     let path = dir.to_string_lossy();
-    path.split('{').skip(1).filter_map(|rest| rest.split_once('}')).any(|(range, _)| range.contains("..."))
+    path.split('{')
+        .skip(1)
+        .filter_map(|rest| rest.split_once('}'))
+        .any(|(range, _)| range.contains("..."))
 }

@@ -1,10 +1,11 @@
-//! Writes a file, or a directory of files, that appears completely or not at all. It is made under a temporary name in
-//! the same directory, synced, and then renamed.
+//! Writes a file, or a directory of files, that appears completely or not at all. It is made under
+//! a temporary name in the same directory, synced, and then renamed.
 //!
 //! Invariants:
-//! * Existing files are not touched. The temporary name is new, and renaming never replaces a file, unless
-//!   [`FreshFile::begin_replacing`] allowed it.
-//! * After a power cut the complete file has its name, or none has, unless [`FreshFile::name`] was called.
+//! * Existing files are not touched. The temporary name is new, and renaming never replaces a file,
+//!   unless [`FreshFile::begin_replacing`] allowed it.
+//! * After a power cut the complete file has its name, or none has, unless [`FreshFile::name`] was
+//!   called.
 //!
 //! Not here: files that a server rewrites (`identity::write_json`).
 
@@ -21,11 +22,12 @@ use tempfile::{NamedTempFile, TempDir, TempPath};
 
 /// Length of the pieces in which files are read, in bytes.
 const READ_BYTES: usize = 1 << 20;
-/// Maximum length in bytes of a name that is repeated in its temporary name. That adds up to 23, and file systems allow 255.
+/// Maximum length in bytes of a name that is repeated in its temporary name. That adds up to 23,
+/// and file systems allow 255.
 const REPEATED_NAME_BYTES_MAX: usize = 232;
 
-/// A file that does not have its final name yet. If it is dropped before `keep`, it is deleted, unless it was begun by
-/// [`FreshFile::resume`].
+/// A file that does not have its final name yet. If it is dropped before `keep`, it is deleted,
+/// unless it was begun by [`FreshFile::resume`].
 pub(crate) struct FreshFile {
     part: NamedTempFile,
     place: PathBuf,
@@ -33,7 +35,8 @@ pub(crate) struct FreshFile {
 }
 
 impl FreshFile {
-    /// Begins a file that will be named `place`, which must not exist. The umask restricts `mode`, as for `open`.
+    /// Begins a file that will be named `place`, which must not exist. The umask restricts `mode`,
+    /// as for `open`.
     pub(crate) fn begin(place: &Path, mode: u32) -> anyhow::Result<Self> {
         if place.symlink_metadata().is_ok() {
             bail!("{} exists: name another file", place.display());
@@ -43,7 +46,8 @@ impl FreshFile {
 
     /// Begins a file that will be named `place`, and replaces an existing file of that name.
     pub(crate) fn begin_replacing(place: &Path, mode: u32) -> anyhow::Result<Self> {
-        let name = place.file_name().with_context(|| format!("{} names no file", place.display()))?;
+        let name =
+            place.file_name().with_context(|| format!("{} names no file", place.display()))?;
         let prefix = hidden_name(name);
         let part = tempfile::Builder::new()
             .prefix(&prefix)
@@ -54,13 +58,16 @@ impl FreshFile {
         Ok(Self { part, place: place.to_owned(), may_replace: true })
     }
 
-    /// Begins or continues a file that will be named `place`, and replaces an existing file of that name.
+    /// Begins or continues a file that will be named `place`, and replaces an existing file of that
+    /// name.
     ///
-    /// If the program ends before `keep`, what was written stays under its temporary name, and the next call with the same
-    /// `version` of the content continues it.
+    /// If the program ends before `keep`, what was written stays under its temporary name, and the
+    /// next call with the same `version` of the content continues it.
     pub(crate) fn resume(place: &Path, mode: u32, version: &str) -> anyhow::Result<Self> {
-        let name = place.file_name().with_context(|| format!("{} names no file", place.display()))?;
-        let version: String = version.chars().filter(char::is_ascii_alphanumeric).take(16).collect();
+        let name =
+            place.file_name().with_context(|| format!("{} names no file", place.display()))?;
+        let version: String =
+            version.chars().filter(char::is_ascii_alphanumeric).take(16).collect();
         let mut part = hidden_name(name);
         part.push(format!(".{version}.part"));
         let path = directory(place).join(part);
@@ -108,26 +115,33 @@ impl FreshFile {
     pub(crate) fn name(self) -> anyhow::Result<File> {
         let Self { part, place, may_replace } = self;
         let named = if may_replace { part.persist(&place) } else { part.persist_noclobber(&place) };
-        named.map_err(|failed| failed.error).with_context(|| format!("name the file {}", place.display()))
+        named
+            .map_err(|failed| failed.error)
+            .with_context(|| format!("name the file {}", place.display()))
     }
 }
 
-/// A directory without its final name, readable only by its owner. If it is dropped before `keep`, it is deleted.
+/// A directory without its final name, readable only by its owner. If it is dropped before `keep`,
+/// it is deleted.
 pub(crate) struct FreshDirectory {
     part: TempDir,
     place: PathBuf,
 }
 
 impl FreshDirectory {
-    /// Begins a directory that will be named `place`, which must not exist. Its parent directories are created.
+    /// Begins a directory that will be named `place`, which must not exist. Its parent directories
+    /// are created.
     pub(crate) fn begin(place: &Path) -> anyhow::Result<Self> {
-        let name = place.file_name().with_context(|| format!("{} names no directory", place.display()))?;
+        let name =
+            place.file_name().with_context(|| format!("{} names no directory", place.display()))?;
         let mut prefix = hidden_name(name);
         prefix.push(".");
         let above = directory(place);
-        fs::create_dir_all(above).with_context(|| format!("create directory {}", above.display()))?;
+        fs::create_dir_all(above)
+            .with_context(|| format!("create directory {}", above.display()))?;
 
-        // The temporary name is shortened, so a name that is too long would otherwise fail only at the end.
+        // The temporary name is shortened, so a name that is too long would otherwise fail only at
+        // the end.
         place.try_exists().with_context(|| format!("create a directory in {}", above.display()))?;
         let part = tempfile::Builder::new()
             .prefix(&prefix)
@@ -150,7 +164,8 @@ impl FreshDirectory {
             // Without this check, renaming would replace an empty directory.
             bail!("{} has come into being meanwhile", place.display());
         }
-        fs::rename(part.path(), &place).with_context(|| format!("name the directory {}", place.display()))?;
+        fs::rename(part.path(), &place)
+            .with_context(|| format!("name the directory {}", place.display()))?;
         // The directory has moved, so there is no temporary one to delete.
         let _ = part.keep();
         sync_directory(directory(&place))
@@ -193,8 +208,8 @@ fn sync_directory(directory: &Path) -> anyhow::Result<()> {
         .with_context(|| format!("sync {}", directory.display()))
 }
 
-/// Returns how the temporary name for `name` begins. A long name is replaced by its hash, because two names that were cut
-/// short could share a temporary file.
+/// Returns how the temporary name for `name` begins. A long name is replaced by its hash, because
+/// two names that were cut short could share a temporary file.
 fn hidden_name(name: &OsStr) -> OsString {
     let mut hidden = OsString::from(".");
     match name.len() <= REPEATED_NAME_BYTES_MAX {

@@ -1,9 +1,12 @@
-//! The identity that the first start makes and later ones keep: the cluster's id and key, and the root credentials.
+//! The identity that the first start makes and later ones keep: the cluster's id and key, and the
+//! root credentials.
 //!
-//! Both lie in the data directory, readable only by the server's user. There are no default passwords: without
-//! `FERROZONE_ROOT_USER` and `FERROZONE_ROOT_PASSWORD` (or MinIO's names for them) the credentials are random.
+//! Both lie in the data directory, readable only by the server's user. There are no default
+//! passwords: without `FERROZONE_ROOT_USER` and `FERROZONE_ROOT_PASSWORD` (or MinIO's names for
+//! them) the credentials are random.
 //!
-//! Not here: other users (configuration); secrets stored by OM (`meta` encrypts them with the cluster key).
+//! Not here: other users (configuration); secrets stored by OM (`meta` encrypts them with the
+//! cluster key).
 
 use std::fs;
 use std::io::Write;
@@ -19,7 +22,8 @@ use crate::config::Config;
 /// Letters of generated access keys: upper case and digits, as in AWS's.
 const ACCESS_KEY_LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
 /// Letters of generated secrets.
-const SECRET_LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-";
+const SECRET_LETTERS: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-";
 
 /// The cluster this node belongs to.
 #[derive(Clone, Serialize, Deserialize)]
@@ -35,27 +39,31 @@ impl Cluster {
         Self { id: ClusterId::random(), key: hex::encode(wire::random::array::<32>()) }
     }
 
-    /// Reads the cluster's identity, or generates one for the fresh data directory of a single server.
+    /// Reads the cluster's identity, or generates one for the fresh data directory of a single
+    /// server.
     pub(crate) fn establish(config: &Config) -> anyhow::Result<Self> {
         let file = config.cluster_file();
         let kept: Option<Self> = read_json(&file)?;
         let held = if config.is_cluster() { None } else { cluster_of_data(config) };
         let cluster = match kept {
             Some(Self { id, .. }) if held.is_some_and(|held| held != id) => bail!(
-                "{0} is of cluster {id}, but the data in {1} is not: one of them was brought from elsewhere. If the data is \
-                 the right one, move {0} away and start again: it is then written anew for this data",
+                "{0} is of cluster {id}, but the data in {1} is not: one of them was brought \
+                 from elsewhere. If the data is the right one, move {0} away and start again: it \
+                 is then written anew for this data",
                 file.display(),
                 config.data_dir.display()
             ),
             Some(cluster) => cluster,
             None if config.is_cluster() || config.cluster.key_file.is_some() => bail!(
-                "{} does not exist: copy the cluster's file there, as `ferrozone cluster init` wrote it",
+                "{} does not exist: copy the cluster's file there, as `ferrozone cluster init` \
+                 wrote it",
                 file.display()
             ),
             None => {
                 let mut drawn = Self::random();
                 if let Some(id) = held {
-                    // The users' secrets are written again at each start. Encrypted objects need the former key.
+                    // The users' secrets are written again at each start. Encrypted objects need
+                    // the former key.
                     drawn.id = id;
                     tracing::warn!(file = %file.display(), cluster = %id, "the cluster's file was missing and is written anew: objects that the server encrypted cannot be read until the former file is back");
                 }
@@ -66,7 +74,8 @@ impl Cluster {
         check_private(&file)?;
         if config.cluster.id.is_some_and(|id| id != cluster.id) {
             bail!(
-                "{} is of cluster {}, not of the one that cluster.id names; files of two clusters were mixed",
+                "{} is of cluster {}, not of the one that cluster.id names; files of two \
+                 clusters were mixed",
                 file.display(),
                 cluster.id
             );
@@ -91,9 +100,12 @@ impl Cluster {
 /// Returns the cluster whose data this node holds, according to its own directories.
 pub(crate) fn cluster_of_data(config: &Config) -> Option<ClusterId> {
     // Skip an empty directory, because it may be a mount point in which nothing must be created.
-    let dirs =
-        [config.om_dir(), config.scm_dir()].into_iter().filter(|dir| dir.join(consensus::IDENTITY).is_file());
-    dirs.filter_map(|dir| consensus::cluster_of(&*consensus::directory(&dir).ok()?)).map(ClusterId).next()
+    let dirs = [config.om_dir(), config.scm_dir()]
+        .into_iter()
+        .filter(|dir| dir.join(consensus::IDENTITY).is_file());
+    dirs.filter_map(|dir| consensus::cluster_of(&*consensus::directory(&dir).ok()?))
+        .map(ClusterId)
+        .next()
 }
 
 /// An access key with its secret.
@@ -137,13 +149,15 @@ impl Credentials {
         Self { access_key: draw(20, ACCESS_KEY_LETTERS), secret_key: draw(40, SECRET_LETTERS) }
     }
 
-    /// Takes the credentials from the environment, else from `file`, else generates them. Saves new ones in `file`.
+    /// Takes the credentials from the environment, else from `file`, else generates them. Saves new
+    /// ones in `file`.
     pub(crate) fn establish(
         file: &Path,
         environment: impl Fn(&str) -> Option<String>,
     ) -> anyhow::Result<(Self, Origin)> {
         let user = from_environment(&environment, &["FERROZONE_ROOT_USER", "MINIO_ROOT_USER"])?;
-        let password = from_environment(&environment, &["FERROZONE_ROOT_PASSWORD", "MINIO_ROOT_PASSWORD"])?;
+        let password =
+            from_environment(&environment, &["FERROZONE_ROOT_PASSWORD", "MINIO_ROOT_PASSWORD"])?;
         let kept: Option<Self> = read_json(file)?;
         match (user, password, kept) {
             (Some(access_key), Some(secret_key), kept) => {
@@ -167,7 +181,8 @@ impl Credentials {
     }
 }
 
-/// Returns the value of the first variable that is set, or the content of the file that its `_FILE` form names.
+/// Returns the value of the first variable that is set, or the content of the file that its `_FILE`
+/// form names.
 fn from_environment(
     environment: &impl Fn(&str) -> Option<String>,
     names: &[&str],
@@ -177,7 +192,8 @@ fn from_environment(
             return Ok(Some(value));
         }
         if let Some(file) = environment(&format!("{name}_FILE")) {
-            let value = fs::read_to_string(&file).with_context(|| format!("read {name}_FILE {file}"))?;
+            let value =
+                fs::read_to_string(&file).with_context(|| format!("read {name}_FILE {file}"))?;
             return Ok(Some(value.trim_end_matches(['\r', '\n']).to_owned()));
         }
     }
@@ -194,9 +210,9 @@ fn draw<const N: usize>(length: usize, letters: &[u8; N]) -> String {
 /// Reads a JSON file. `None` if it does not exist.
 pub(crate) fn read_json<T: for<'de> Deserialize<'de>>(file: &Path) -> anyhow::Result<Option<T>> {
     match fs::read(file) {
-        Ok(bytes) => {
-            serde_json::from_slice(&bytes).map(Some).with_context(|| format!("{} is damaged", file.display()))
-        }
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .map(Some)
+            .with_context(|| format!("{} is damaged", file.display())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("read {}", file.display())),
     }
@@ -216,7 +232,8 @@ pub(crate) fn write_json(file: &Path, value: &impl Serialize) -> anyhow::Result<
     let write = || -> anyhow::Result<()> {
         let fresh = file.with_extension("new");
         let mut options = fs::OpenOptions::new();
-        let mut handle = options.write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
+        let mut handle =
+            options.write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
         handle.write_all(&serde_json::to_vec_pretty(value)?)?;
         handle.sync_all()?;
         fs::rename(&fresh, file)?;
@@ -227,7 +244,8 @@ pub(crate) fn write_json(file: &Path, value: &impl Serialize) -> anyhow::Result<
     write().with_context(|| format!("write {}", file.display()))
 }
 
-/// Writes a file that the server can do without. On a full disk it starts anyway, because users must be able to delete.
+/// Writes a file that the server can do without. On a full disk it starts anyway, because users
+/// must be able to delete.
 pub(crate) fn write_if_room(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
     let Err(error) = write_json(file, value) else { return Ok(()) };
     let cause = error.root_cause().downcast_ref::<std::io::Error>().map(std::io::Error::kind);
@@ -251,7 +269,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = credentials_file(dir.path());
         let (drawn, origin) = Credentials::establish(&file, |_| None).unwrap();
-        assert_eq!((origin, drawn.access_key.len(), drawn.secret_key.len()), (Origin::Generated, 20, 40));
+        assert_eq!(
+            (origin, drawn.access_key.len(), drawn.secret_key.len()),
+            (Origin::Generated, 20, 40)
+        );
         let (kept, origin) = Credentials::establish(&file, |_| None).unwrap();
         assert!(kept == drawn && origin == Origin::Kept);
         let mode = fs::metadata(file).unwrap().permissions().mode();
@@ -266,7 +287,8 @@ mod tests {
             "FERROZONE_ROOT_PASSWORD" => Some("long enough".to_owned()),
             _ => None,
         };
-        let (credentials, origin) = Credentials::establish(&credentials_file(dir.path()), given).unwrap();
+        let (credentials, origin) =
+            Credentials::establish(&credentials_file(dir.path()), given).unwrap();
         assert_eq!((credentials.access_key.as_str(), origin), ("admin", Origin::Given));
         assert!(Credentials::load(dir.path()).unwrap() == credentials);
         let half = |name: &str| (name == "FERROZONE_ROOT_USER").then(|| "admin".to_owned());
@@ -293,7 +315,8 @@ mod tests {
         config.cluster.key_file = Some(dir.path().join("elsewhere.json"));
         let error = Cluster::establish(&config).map(|_| ()).unwrap_err();
         assert!(format!("{error:#}").contains("cluster init"), "{error:#}");
-        fs::set_permissions(dir.path().join("cluster.json"), fs::Permissions::from_mode(0o644)).unwrap();
+        fs::set_permissions(dir.path().join("cluster.json"), fs::Permissions::from_mode(0o644))
+            .unwrap();
         (config.cluster.key_file, config.cluster.id) = (None, None);
         let error = Cluster::establish(&config).map(|_| ()).unwrap_err();
         assert!(format!("{error:#}").contains("chmod 600"), "{error:#}");

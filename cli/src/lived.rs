@@ -1,13 +1,14 @@
-//! Remembers where a server without a cluster keeps data, so that it does not start empty when a directory is missing.
+//! Remembers where a server without a cluster keeps data, so that it does not start empty when a
+//! directory is missing.
 //!
 //! ```text
 //!   first start: OM, SCM and disks are complete --> DATA_DIR/lived.json names them
 //!   later start: one of them holds nothing --> refused
 //! ```
 //!
-//! A directory whose disk is not mounted looks like an unused one. Without this note the server would start as an empty
-//! store and report no problem. In a cluster OM and SCM have their own notes (`consensus::Marker`), and other nodes
-//! hold what an empty disk lacks.
+//! A directory whose disk is not mounted looks like an unused one. Without this note the server
+//! would start as an empty store and report no problem. In a cluster OM and SCM have their own
+//! notes (`consensus::Marker`), and other nodes hold what an empty disk lacks.
 //!
 //! Not here: a data directory that is missing completely. A new server starts like that.
 
@@ -25,8 +26,8 @@ use crate::topology::Role;
 /// Prefix of the names of disks.
 const DISK: &str = "disk ";
 
-/// Refuses to start if a directory with data is missing. Call this before anything is made for a new server, because
-/// the next start would take that for kept data.
+/// Refuses to start if a directory with data is missing. Call this before anything is made for a
+/// new server, because the next start would take that for kept data.
 pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
     if config.is_cluster() {
         return Ok(());
@@ -36,7 +37,8 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
         Some(names(config))
     });
     let noted = kept.unwrap_or_else(|| implied(config));
-    let missing = places(config).into_iter().find(|(name, dir)| noted.contains(name) && is_empty(dir));
+    let missing =
+        places(config).into_iter().find(|(name, dir)| noted.contains(name) && is_empty(dir));
     let Some((name, dir)) = missing else { return Ok(()) };
     let file = file(config);
     // The operator is asked to edit this file, so it must exist.
@@ -48,25 +50,30 @@ pub(crate) fn check(config: &Config) -> anyhow::Result<()> {
         false => "If the data is lost, restore it from a backup (docs/backup.md)",
     };
     bail!(
-        "{} is missing or empty, and this server has kept data there. If it lies on a disk of its own, mount that disk. {lost}. \
-         To begin anew without it, remove \"{name}\" from {}",
+        "{} is missing or empty, and this server has kept data there. If it lies on a disk of \
+         its own, mount that disk. {lost}. To begin anew without it, remove \"{name}\" from {}",
         dir.display(),
         file.display()
     );
 }
 
-/// Notes the directories that hold data now. A disk that the datanode excluded may never have held any.
+/// Notes the directories that hold data now. A disk that the datanode excluded may never have held
+/// any.
 pub(crate) fn note(config: &Config) -> anyhow::Result<()> {
     let noted: Option<BTreeSet<String>> = read_json(&file(config)).unwrap_or_default();
-    let now = places(config).into_iter().filter(|(_, dir)| !is_empty(dir)).map(|(name, _)| name).collect();
+    let now = places(config)
+        .into_iter()
+        .filter(|(_, dir)| !is_empty(dir))
+        .map(|(name, _)| name)
+        .collect();
     if config.is_cluster() || noted.as_ref() == Some(&now) {
         return Ok(());
     }
     write_if_room(&file(config), &now)
 }
 
-/// Returns the directories that must hold data although there is no note. An earlier version may not have written one,
-/// or it may be on a missing disk.
+/// Returns the directories that must hold data although there is no note. An earlier version may
+/// not have written one, or it may be on a missing disk.
 fn implied(config: &Config) -> BTreeSet<String> {
     let mut names = names(config);
     // The first start writes the cluster's file before all data, and formats the disks last.
@@ -84,10 +91,11 @@ fn file(config: &Config) -> PathBuf {
 
 /// Returns the directories with data. Their names stay the same when the data directory is moved.
 fn places(config: &Config) -> Vec<(String, PathBuf)> {
-    let disks = config.disk_dirs().into_iter().filter(|_| config.has_role(Role::Datanode)).map(|dir| {
-        let name = dir.strip_prefix(&config.data_dir).unwrap_or(&dir).display().to_string();
-        (format!("{DISK}{name}"), dir)
-    });
+    let disks =
+        config.disk_dirs().into_iter().filter(|_| config.has_role(Role::Datanode)).map(|dir| {
+            let name = dir.strip_prefix(&config.data_dir).unwrap_or(&dir).display().to_string();
+            (format!("{DISK}{name}"), dir)
+        });
     [("om".to_owned(), config.om_dir()), ("scm".to_owned(), config.scm_dir())]
         .into_iter()
         .chain(disks)
@@ -98,7 +106,8 @@ fn names(config: &Config) -> BTreeSet<String> {
     places(config).into_iter().map(|(name, _)| name).collect()
 }
 
-/// Returns whether a directory is missing or holds only what an empty file system or a refused start leaves.
+/// Returns whether a directory is missing or holds only what an empty file system or a refused
+/// start leaves.
 fn is_empty(dir: &Path) -> bool {
     let is_nothing = |name: &OsStr| name == "lost+found" || name == "lock";
     match std::fs::read_dir(dir) {
@@ -130,12 +139,16 @@ mod tests {
         let (dir, mut config) = data(&["om", "scm", "disk1"]);
         note(&config).unwrap();
         check(&config).unwrap();
-        config.datanode.dirs = vec![dir.path().join("disk1"), dir.path().join("a disk that is added")];
+        config.datanode.dirs =
+            vec![dir.path().join("disk1"), dir.path().join("a disk that is added")];
         check(&config).unwrap();
         for name in ["om", "scm", "disk1"] {
             let (place, aside) = (dir.path().join(name), dir.path().join("aside"));
             std::fs::rename(&place, &aside).unwrap();
-            assert!(check(&config).unwrap_err().to_string().contains("mount that disk"), "{name} is gone");
+            assert!(
+                check(&config).unwrap_err().to_string().contains("mount that disk"),
+                "{name} is gone"
+            );
             std::fs::create_dir_all(place.join("lost+found")).unwrap();
             assert!(check(&config).is_err(), "{name} is empty");
             std::fs::remove_dir_all(&place).unwrap();

@@ -1,10 +1,11 @@
-//! The `ferrozone` program: `server` runs the roles, `cluster` makes the files of nodes, `env` prints client settings,
-//! `mb`, `ls`, `du`, `cp`, `mv`, `sync`, `mirror`, `cat`, `rm`, `rb` and `share` use S3, `admin` and `sh` manage a
-//! cluster, `top` shows it live, `doctor` looks for faults, `bench` measures, `completions` and `man` print what shells
-//! and `man` need.
+//! The `ferrozone` program: `server` runs the roles, `cluster` makes the files of nodes, `env`
+//! prints client settings, `mb`, `ls`, `du`, `cp`, `mv`, `sync`, `mirror`, `cat`, `rm`, `rb` and
+//! `share` use S3, `admin` and `sh` manage a cluster, `top` shows it live, `doctor` looks for
+//! faults, `bench` measures, `completions` and `man` print what shells and `man` need.
 //!
-//! Exit codes: 0 success; 1 failure, explained on standard error; 2 wrong arguments; 78 (EX_CONFIG) a configuration or
-//! data directory that cannot be used. `admin`, `sh` and `bench` have more, which their help lists.
+//! Exit codes: 0 success; 1 failure, explained on standard error; 2 wrong arguments; 78 (EX_CONFIG)
+//! a configuration or data directory that cannot be used. `admin`, `sh` and `bench` have more,
+//! which their help lists.
 
 mod admin_cli;
 mod backup;

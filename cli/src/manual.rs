@@ -43,7 +43,10 @@ pub(crate) struct ManArgs {
 }
 
 /// Prints a script that completes commands and options in a shell.
-pub(crate) fn completions(args: &CompletionsArgs, mut program: Command) -> anyhow::Result<ExitCode> {
+pub(crate) fn completions(
+    args: &CompletionsArgs,
+    mut program: Command,
+) -> anyhow::Result<ExitCode> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut program, "ferrozone", &mut script);
     write_out(&script)?;
@@ -55,7 +58,9 @@ pub(crate) fn man(args: &ManArgs, mut program: Command) -> anyhow::Result<ExitCo
     program.build();
     let mut command = &program;
     for name in &args.command {
-        command = command.find_subcommand(name).with_context(|| format!("there is no command {name:?}"))?;
+        command = command
+            .find_subcommand(name)
+            .with_context(|| format!("there is no command {name:?}"))?;
     }
     match &args.dir {
         Some(dir) => write_pages(command, dir)?,

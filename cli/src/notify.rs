@@ -1,4 +1,5 @@
-//! Tells the service manager how far the server is, as `sd_notify` does: one datagram to the socket in `NOTIFY_SOCKET`.
+//! Tells the service manager how far the server is, as `sd_notify` does: one datagram to the socket
+//! in `NOTIFY_SOCKET`.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -16,7 +17,8 @@ pub(crate) fn tell(state: &str) {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name),
         _ => SocketAddr::from_pathname(&socket),
     };
-    let sent = address.and_then(|address| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address));
+    let sent = address
+        .and_then(|address| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address));
     if let Err(error) = sent {
         tracing::warn!(%error, state, "could not notify the service manager");
     }

@@ -1,12 +1,15 @@
-//! How commands reach the admin API: at which address, with which proof, and trusting which certificate authority.
+//! How commands reach the admin API: at which address, with which proof, and trusting which
+//! certificate authority.
 //!
-//! What the command line does not say is taken from a node's configuration (`--config`), or else from the data
-//! directory of a server on this machine. Each call opens its own connection, because only people and scripts call.
+//! What the command line does not say is taken from a node's configuration (`--config`), or else
+//! from the data directory of a server on this machine. Each call opens its own connection, because
+//! only people and scripts call.
 //!
 //! Invariants:
-//! * The cluster's key is never sent. The proof is made from it but reveals nothing of it, and an `https` address is
-//!   called only if an authority confirms its certificate.
-//! * A refusal keeps its code, so that scripts can tell refusals apart by exit code ([`Refusal::exit_code`]).
+//! * The cluster's key is never sent. The proof is made from it but reveals nothing of it, and an
+//!   `https` address is called only if an authority confirms its certificate.
+//! * A refusal keeps its code, so that scripts can tell refusals apart by exit code
+//!   ([`Refusal::exit_code`]).
 //!
 //! Not here: what the calls mean (the crate `admin`), how answers are shown (`show`).
 
@@ -37,12 +40,16 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 const CHALLENGE_BYTES_MAX: usize = 1 << 10;
 /// Time limit of a call. A change of membership waits for replicas to catch up.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// How long to wait for a connection and the node's challenge. A running node needs less, whatever it is doing. A
-/// connection alone says nothing, because the kernel accepts connections even for a stopped process.
+/// How long to wait for a connection and the node's challenge. A running node needs less, whatever
+/// it is doing. A connection alone says nothing, because the kernel accepts connections even for a
+/// stopped process.
 const GREETING_DEADLINE: Duration = Duration::from_secs(4);
 /// Where Linux distributions keep the authorities that the machine trusts.
-const SYSTEM_AUTHORITIES: &[&str] =
-    &["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+const SYSTEM_AUTHORITIES: &[&str] = &[
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/cert.pem",
+];
 
 /// Arguments of every command that asks the admin API.
 #[derive(Debug, Clone, Args)]
@@ -56,10 +63,12 @@ pub(crate) struct ReachArgs {
     /// URL of a node's operators' port [default: from the configuration or the data directory].
     #[arg(long, global = true, value_name = "URL")]
     pub(crate) admin: Option<String>,
-    /// File with the cluster's id and key [default: from the configuration, else DATA_DIR/cluster.json].
+    /// File with the cluster's id and key [default: from the configuration, else
+    /// DATA_DIR/cluster.json].
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) cluster_file: Option<PathBuf>,
-    /// Authority that signed the certificate of the operators' port or S3 [default: the cluster's, else the machine's].
+    /// Authority that signed the certificate of the operators' port or S3 [default: the cluster's,
+    /// else the machine's].
     #[arg(long, global = true, value_name = "PEM")]
     pub(crate) ca: Option<PathBuf>,
     /// Print the answer as JSON.
@@ -113,9 +122,12 @@ impl Refusal {
 }
 
 /// What the exit codes mean, for the commands' help.
-pub(crate) const EXIT_CODES: &str = "Exit codes: 0 done; 1 failed; 2 wrong arguments; 3 refused, since the state does \
-not allow it or data would be lost (the message says what, and whether --force overrides it); 4 no such thing; 5 not let \
-in; 6 no answer, try again; 7 the outcome is not known, look before trying again; 78 a configuration that cannot be used.";
+pub(crate) const EXIT_CODES: &str = "Exit codes: 0 done; 1 failed; 2 wrong arguments; 3 refused, \
+                                     since the state does not allow it or data would be lost \
+                                     (the message says what, and whether --force overrides it); \
+                                     4 no such thing; 5 not let in; 6 no answer, try again; 7 \
+                                     the outcome is not known, look before trying again; 78 a \
+                                     configuration that cannot be used.";
 
 /// The task that moves a connection's bytes.
 type Driven = tokio::task::JoinHandle<hyper::Result<()>>;
@@ -153,7 +165,8 @@ impl Api {
                 Some((trust, certified_name(&address, config.as_ref())?))
             }
             _ => bail!(
-                "{address} is no URL of an operators' port: write http://HOST:PORT or https://HOST:PORT"
+                "{address} is no URL of an operators' port: write http://HOST:PORT or \
+                 https://HOST:PORT"
             ),
         };
         Ok(Self { address, tls, key: ClusterKey::new(cluster.id, cluster.key()?) })
@@ -176,7 +189,8 @@ impl Api {
         path: &str,
         body: Option<Value>,
     ) -> anyhow::Result<Value> {
-        let exchange = self.exchange(method, path, body.map(|body| body.to_string()).unwrap_or_default());
+        let exchange =
+            self.exchange(method, path, body.map(|body| body.to_string()).unwrap_or_default());
         let outcome = tokio::time::timeout(DEADLINE, exchange).await;
         let (status, bytes) = outcome.map_err(|_| Refusal {
             code: "outcome_unknown".to_owned(),
@@ -192,7 +206,8 @@ impl Api {
         body: String,
         challenge: Option<&str>,
     ) -> anyhow::Result<http::Request<Full<Bytes>>> {
-        let authority = self.address.authority().context("the address of the operators' port has no host")?;
+        let authority =
+            self.address.authority().context("the address of the operators' port has no host")?;
         let mut request = http::Request::builder()
             .method(method)
             .uri(path)
@@ -210,8 +225,8 @@ impl Api {
         Refusal {
             code: "unreachable".to_owned(),
             message: format!(
-                "{} answered {status}, not as the admin API does: is it the operators' port of a node whose node.roles has \
-                 admin, and has it started?",
+                "{} answered {status}, not as the admin API does: is it the operators' port of a \
+                 node whose node.roles has admin, and has it started?",
                 self.address
             ),
         }
@@ -219,15 +234,22 @@ impl Api {
 
     /// Returns the answer as JSON, or the refusal that it contains.
     fn judge(&self, status: http::StatusCode, bytes: &[u8]) -> anyhow::Result<Value> {
-        let answer: Value = serde_json::from_slice(bytes).map_err(|_| self.no_operators_port(status))?;
+        let answer: Value =
+            serde_json::from_slice(bytes).map_err(|_| self.no_operators_port(status))?;
         if status.is_success() {
             return Ok(answer);
         }
-        let text = |field: &str, default: &str| answer[field].as_str().unwrap_or(default).to_owned();
-        Err(Refusal { code: text("code", ""), message: text("message", "refused without a reason") }.into())
+        let text =
+            |field: &str, default: &str| answer[field].as_str().unwrap_or(default).to_owned();
+        Err(Refusal {
+            code: text("code", ""),
+            message: text("message", "refused without a reason"),
+        }
+        .into())
     }
 
-    /// Downloads an answer that is not JSON, piece by piece. If the API refuses, the error is a [`Refusal`].
+    /// Downloads an answer that is not JSON, piece by piece. If the API refuses, the error is a
+    /// [`Refusal`].
     pub(crate) async fn download(
         &self,
         path: &str,
@@ -237,14 +259,18 @@ impl Api {
             code: "unavailable".to_owned(),
             message: format!("{} sent nothing for {} s", self.address, DEADLINE.as_secs()),
         };
-        let (response, driven) = tokio::time::timeout(DEADLINE, self.send("GET", path, String::new()))
-            .await
-            .map_err(|_| late())??;
+        let (response, driven) =
+            tokio::time::timeout(DEADLINE, self.send("GET", path, String::new()))
+                .await
+                .map_err(|_| late())??;
         let status = response.status();
         let mut body = response.into_body();
         let mut refusal = Vec::new();
-        while let Some(frame) = tokio::time::timeout(DEADLINE, body.frame()).await.map_err(|_| late())? {
-            let frame = frame.with_context(|| format!("the answer of {} broke off", self.address))?;
+        while let Some(frame) =
+            tokio::time::timeout(DEADLINE, body.frame()).await.map_err(|_| late())?
+        {
+            let frame =
+                frame.with_context(|| format!("the answer of {} broke off", self.address))?;
             let Ok(piece) = frame.into_data() else { continue };
             if status.is_success() {
                 take(&piece)?;
@@ -269,8 +295,9 @@ impl Api {
         let status = response.status();
         let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
         driven.abort();
-        let body =
-            body.map_err(|error| anyhow::anyhow!("the answer of {} broke off: {error}", self.address))?;
+        let body = body.map_err(|error| {
+            anyhow::anyhow!("the answer of {} broke off: {error}", self.address)
+        })?;
         Ok((status, body.to_bytes()))
     }
 
@@ -278,27 +305,30 @@ impl Api {
         Refusal {
             code: "unreachable".to_owned(),
             message: format!(
-                "no answer from {}: {error}; is the node up, and is this its operators' port (admin.address)?",
+                "no answer from {}: {error}; is the node up, and is this its operators' port \
+                 (admin.address)?",
                 self.address
             ),
         }
     }
 
-    /// Asks for the node's challenge, then sends the request over the same connection. Returns the head of the answer
-    /// and the task that reads the rest.
+    /// Asks for the node's challenge, then sends the request over the same connection. Returns the
+    /// head of the answer and the task that reads the rest.
     async fn send(
         &self,
         method: &'static str,
         path: &str,
         body: String,
     ) -> anyhow::Result<(http::Response<hyper::body::Incoming>, Driven)> {
-        let late = |_| self.unreachable(&format!("it was silent for {} s", GREETING_DEADLINE.as_secs()));
+        let late =
+            |_| self.unreachable(&format!("it was silent for {} s", GREETING_DEADLINE.as_secs()));
         let greeting = tokio::time::timeout(GREETING_DEADLINE, self.greet());
         let (mut sender, driven, challenge) = greeting.await.map_err(late)??;
         let request = self.request(method, path, body, Some(&challenge))?;
         // The connection may need a moment to notice that the first answer was read.
         sender.ready().await.map_err(|error| self.unreachable(&error))?;
-        let response = sender.send_request(request).await.map_err(|error| self.unreachable(&error))?;
+        let response =
+            sender.send_request(request).await.map_err(|error| self.unreachable(&error))?;
         Ok((response, driven))
     }
 
@@ -314,7 +344,8 @@ impl Api {
         let status = response.status();
         let challenge = Limited::new(response.into_body(), CHALLENGE_BYTES_MAX).collect().await;
         let challenge = challenge.map_err(|error| unreachable(&error))?.to_bytes();
-        let Some(challenge) = std::str::from_utf8(&challenge).ok().filter(|_| status.is_success()) else {
+        let Some(challenge) = std::str::from_utf8(&challenge).ok().filter(|_| status.is_success())
+        else {
             return Err(self.no_operators_port(status).into());
         };
         Ok((sender, driven, challenge.to_owned()))
@@ -333,7 +364,8 @@ impl Api {
 
 /// Parses an answer as the type that the command expects.
 pub(crate) fn read<T: DeserializeOwned>(answer: Value) -> anyhow::Result<T> {
-    serde_json::from_value(answer).context("the node answers in another form: are both of one version?")
+    serde_json::from_value(answer)
+        .context("the node answers in another form: are both of one version?")
 }
 
 /// Returns the URL of the operators' port of the configured node, as reached from its own machine.
@@ -358,8 +390,8 @@ fn of_data_dir(data_dir: &Path) -> anyhow::Result<String> {
     Ok(endpoints
         .with_context(|| {
             format!(
-                "{} does not exist: name a node by --config node.toml, a server's directory by --data-dir DIR, or an \
-                 address by --admin URL",
+                "{} does not exist: name a node by --config node.toml, a server's directory by \
+                 --data-dir DIR, or an address by --admin URL",
                 file.display()
             )
         })?
@@ -378,7 +410,8 @@ pub(crate) fn authority(
     key_file: Option<&Path>,
 ) -> anyhow::Result<PathBuf> {
     let of_config = config.and_then(|config| config.internal.ca.clone());
-    let beside = key_file.and_then(Path::parent).map(|dir| dir.join("ca.pem")).filter(|file| file.is_file());
+    let beside =
+        key_file.and_then(Path::parent).map(|dir| dir.join("ca.pem")).filter(|file| file.is_file());
     given
         .or(of_config)
         .or(beside)
@@ -386,8 +419,12 @@ pub(crate) fn authority(
         .context("name the authority of the certificate: --ca PEM")
 }
 
-/// Returns the name that the certificate must be for. A cluster's certificate names the node as other nodes know it.
-pub(crate) fn certified_name(address: &http::Uri, config: Option<&Config>) -> anyhow::Result<String> {
+/// Returns the name that the certificate must be for. A cluster's certificate names the node as
+/// other nodes know it.
+pub(crate) fn certified_name(
+    address: &http::Uri,
+    config: Option<&Config>,
+) -> anyhow::Result<String> {
     let host = host_of(address);
     // An address like 0.0.0.0 stands for all addresses of this machine, so it is its own too.
     let is_own = |ip: std::net::IpAddr| ip.is_loopback() || ip.is_unspecified();
@@ -440,11 +477,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = config(
             dir.path(),
-            "[node]\nname = \"g\"\nroles = [\"gateway\"]\n[internal]\naddress = \"0.0.0.0:9\"\nadvertise = \"g1:9\"\n\
-             [[meta]]\nname = \"m\"\nraft_id = 1\naddress = \"m:1\"\n\
+            "[node]\nname = \"g\"\nroles = [\"gateway\"]\n[internal]\naddress = \"0.0.0.0:9\"\n\
+             advertise = \"g1:9\"\n[[meta]]\nname = \"m\"\nraft_id = 1\naddress = \"m:1\"\n\
              incarnation = \"00000000-0000-0000-0000-000000000001\"",
         );
-        let name = |address: &str, config| certified_name(&address.parse().unwrap(), config).unwrap();
+        let name =
+            |address: &str, config| certified_name(&address.parse().unwrap(), config).unwrap();
         assert_eq!(name("https://127.0.0.1:9001", Some(&config)), "g1");
         assert_eq!(name("https://other:9001", Some(&config)), "other");
         assert_eq!(name("https://0.0.0.0:9000", Some(&config)), "g1");
@@ -453,9 +491,16 @@ mod tests {
 
     #[test]
     fn refusals_have_exit_codes_of_their_own() {
-        let code = |code: &str| Refusal { code: code.to_owned(), message: String::new() }.exit_code();
-        let codes =
-            ["conflict", "not_found", "unauthenticated", "unavailable", "outcome_unknown", "internal"];
+        let code =
+            |code: &str| Refusal { code: code.to_owned(), message: String::new() }.exit_code();
+        let codes = [
+            "conflict",
+            "not_found",
+            "unauthenticated",
+            "unavailable",
+            "outcome_unknown",
+            "internal",
+        ];
         assert_eq!(codes.map(code), [3, 4, 5, 6, 7, 1]);
     }
 }

@@ -1,14 +1,16 @@
-//! Starts the roles that the configuration names, and connects them to each other and to other nodes.
+//! Starts the roles that the configuration names, and connects them to each other and to other
+//! nodes.
 //!
 //! ```text
 //!   internal listener bound -> SCM, OM opened -> served to other nodes -> datanode opened, registers -> clients
 //! ```
 //!
-//! A role in this process is called directly, one in another process through a stub. Both stand behind the same
-//! clients, which find the leader. A server with all roles is a cluster of one.
+//! A role in this process is called directly, one in another process through a stub. Both stand
+//! behind the same clients, which find the leader. A server with all roles is a cluster of one.
 //!
 //! Invariants:
-//! * The internal port answers before anything waits, because peers that start together need it to elect a leader.
+//! * The internal port answers before anything waits, because peers that start together need it to
+//!   elect a leader.
 //! * Callers stop before the services that they call.
 //!
 //! Not here: what the roles do; the gateway and the operators' port (`server`).
@@ -23,11 +25,14 @@ use anyhow::Context;
 use client::failover::{Connector, OmClient, ScmClient, Way};
 use client::http::tls::Tls;
 use client::http::{
-    self, DatanodeStub, GatewayStub, OmStub, ScmStub, Transport as Stubs, TransportConfig, Verifier,
-    datanode_router, gateway_router, om_relay_router, om_router, scm_relay_router, scm_router,
+    self, DatanodeStub, GatewayStub, OmStub, ScmStub, Transport as Stubs, TransportConfig,
+    Verifier, datanode_router, gateway_router, om_relay_router, om_router, scm_relay_router,
+    scm_router,
 };
 use client::relay::Relay;
-use client::service::{DatanodeService, Datanodes, GatewayService, OmService, ScmService, call_om, call_scm};
+use client::service::{
+    DatanodeService, Datanodes, GatewayService, OmService, ScmService, call_om, call_scm,
+};
 use consensus::{Marker, PeerEndpoint, PeerTransport, Place};
 use datanode::DatanodeConfig;
 use futures_util::future::join_all;
@@ -55,7 +60,8 @@ use crate::topology::{Group, Role};
 
 /// Maximum size of a segment of SCM's log.
 const SCM_LOG_SEGMENT_BYTES: u64 = 16 << 20;
-/// How long to wait for an answer from a second replica with this node's raft id. The same network needs less.
+/// How long to wait for an answer from a second replica with this node's raft id. The same network
+/// needs less.
 const TWIN_PATIENCE: Duration = Duration::from_secs(1);
 /// Minimum number of blocks that fit a container, even a very small one (in tests).
 const BLOCKS_PER_CONTAINER_MIN: u64 = 4;
@@ -77,7 +83,8 @@ pub(crate) struct Roles {
 }
 
 impl Roles {
-    /// Opens the roles. When it returns, other nodes can reach them, but the groups may still have no leader.
+    /// Opens the roles. When it returns, other nodes can reach them, but the groups may still have
+    /// no leader.
     pub(crate) async fn start(
         config: &Config,
         cluster: &Cluster,
@@ -99,20 +106,25 @@ impl Roles {
         let scm_role = match config.has_role(Role::Scm) {
             true => {
                 let place = network.place(config, Group::Scm)?;
-                let opened = scm::Scm::open(ScmConfig { place, ..scm_config(config, cluster) }).await;
+                let opened =
+                    scm::Scm::open(ScmConfig { place, ..scm_config(config, cluster) }).await;
                 Some(opened.context("start SCM").context(Unusable)?)
             }
             false => None,
         };
         let contacts_file = contacts::file(&config.data_dir);
-        let contacts = if config.is_cluster() { contacts::read(&contacts_file) } else { Vec::new() };
+        let contacts =
+            if config.is_cluster() { contacts::read(&contacts_file) } else { Vec::new() };
         let scm = network.scm(config, scm_role.clone(), &contacts);
         readiness.wait_for("the ozone manager");
         let om_role = match config.has_role(Role::Om) {
             true => {
                 let place = network.place(config, Group::Om)?;
-                let opened =
-                    meta::Om::open(OmConfig { place, ..om_config(config, cluster, key)? }, scm.clone()).await;
+                let opened = meta::Om::open(
+                    OmConfig { place, ..om_config(config, cluster, key)? },
+                    scm.clone(),
+                )
+                .await;
                 Some(opened.context("start OM").context(Unusable)?)
             }
             false => None,
@@ -126,12 +138,15 @@ impl Roles {
 
         readiness.wait_for("the datanode");
         let datanode = match config.has_role(Role::Datanode) {
-            true => Some(open_datanode(datanode_config(config, cluster, network.advertised.clone())).await?),
+            true => Some(
+                open_datanode(datanode_config(config, cluster, network.advertised.clone())).await?,
+            ),
             false => None,
         };
         let datanodes = Arc::new(network.datanodes(datanode.clone()));
         if let Some(listener) = listener {
-            let verifier = Verifier::of_node(cluster_key, network.advertised.iter().cloned().collect());
+            let verifier =
+                Verifier::of_node(cluster_key, network.advertised.iter().cloned().collect());
             let mut router = axum::Router::new();
             let mut endpoints: Vec<Arc<dyn PeerEndpoint>> = Vec::new();
             endpoints.extend(scm_role.as_ref().map(|scm_role| scm_role.peer_endpoint()));
@@ -176,9 +191,9 @@ impl Roles {
     pub(crate) fn gateways(&self, own: Arc<dyn GatewayService>) -> Gateways {
         match self.stubs.clone() {
             None => Gateways::Own(own),
-            Some(stubs) => {
-                Gateways::Remote(Box::new(move |peer| Arc::new(GatewayStub::new(stubs.clone(), peer))))
-            }
+            Some(stubs) => Gateways::Remote(Box::new(move |peer| {
+                Arc::new(GatewayStub::new(stubs.clone(), peer))
+            })),
         }
     }
 
@@ -204,11 +219,13 @@ impl Roles {
     }
 }
 
-/// Refuses to start a replica if another process already runs under its raft id. Two such replicas, one of them from a
-/// copied directory, would vote twice. Nothing may answer at this node's own address before it listens there, and no
-/// other node under its raft id. It asks the configured and remembered nodes, then those that they list under that id.
+/// Refuses to start a replica if another process already runs under its raft id. Two such replicas,
+/// one of them from a copied directory, would vote twice. Nothing may answer at this node's own
+/// address before it listens there, and no other node under its raft id. It asks the configured and
+/// remembered nodes, then those that they list under that id.
 ///
-/// Nodes that do not answer in time are ignored. Peers then listen to only one of the two (`consensus`).
+/// Nodes that do not answer in time are ignored. Peers then listen to only one of the two
+/// (`consensus`).
 async fn refuse_twins(config: &Config, key: &ClusterKey) -> anyhow::Result<()> {
     let has_replica = config.has_role(Role::Om) || config.has_role(Role::Scm);
     let Some(own) = config.advertised()?.filter(|_| config.is_cluster() && has_replica) else {
@@ -219,8 +236,10 @@ async fn refuse_twins(config: &Config, key: &ClusterKey) -> anyhow::Result<()> {
         true => tls_of(&internal.certificate, &internal.key, internal.ca.clone())?,
         false => None,
     };
-    let stubs =
-        Stubs::of_node(TransportConfig { tls, ..TransportConfig::new(key.clone(), &config.node.name) });
+    let stubs = Stubs::of_node(TransportConfig {
+        tls,
+        ..TransportConfig::new(key.clone(), &config.node.name)
+    });
     let raft_id = |group: Group| anyhow::Ok(config.place(group)?.map(|place| place.member.raft_id));
     let (om_id, scm_id) = (raft_id(Group::Om)?, raft_id(Group::Scm)?);
     let contacts = contacts::read(&contacts::file(&config.data_dir));
@@ -257,21 +276,27 @@ async fn groups_at(stubs: &Arc<Stubs>, address: &HostPort) -> [Option<GroupInfo>
     [om.ok().and_then(Result::ok), scm.ok().and_then(Result::ok)]
 }
 
-fn twin_refusal(config: &Config, twin: &GroupInfo, address: &HostPort, own: &HostPort) -> anyhow::Error {
+fn twin_refusal(
+    config: &Config,
+    twin: &GroupInfo,
+    address: &HostPort,
+    own: &HostPort,
+) -> anyhow::Error {
     let GroupInfo { group, raft_id, .. } = twin;
     if address == own {
         return anyhow::anyhow!(
-            "a replica with raft id {raft_id} answers at {own}, this node's own address, before this node has started: is \
-             another server running from this directory or a copy of it? Stop one of the two; a node of its own is made by \
-             `ferrozone cluster add-node`"
+            "a replica with raft id {raft_id} answers at {own}, this node's own address, before \
+             this node has started: is another server running from this directory or a copy of \
+             it? Stop one of the two; a node of its own is made by `ferrozone cluster add-node`"
         );
     }
     let listed = twin.members.iter().find(|info| info.member.raft_id == *raft_id);
     let node = listed.map_or("a node", |info| info.member.node.as_str());
     anyhow::anyhow!(
-        "{group} replica {raft_id} already runs: {node} answers under that raft id at {address}, and {} has a copy of its data. \
-         Two of them would vote twice. If the copy is to take its place, stop the one at {address} first and for good; else \
-         wipe this directory: a node of its own is made by `ferrozone cluster add-node`",
+        "{group} replica {raft_id} already runs: {node} answers under that raft id at {address}, \
+         and {} has a copy of its data. Two of them would vote twice. If the copy is to take its \
+         place, stop the one at {address} first and for good; else wipe this directory: a node \
+         of its own is made by `ferrozone cluster add-node`",
         config.data_dir.display()
     )
 }
@@ -281,7 +306,8 @@ struct Network {
     /// Certificates, if the nodes use TLS.
     tls: Option<Arc<Tls>>,
     stubs: Option<Arc<Stubs>>,
-    /// Raft's connections to peers. They are separate, so that heartbeats never wait for other calls.
+    /// Raft's connections to peers. They are separate, so that heartbeats never wait for other
+    /// calls.
     peers: Option<Arc<HttpPeers>>,
     /// The address that others connect to. `None` while everything is in this process.
     advertised: Option<HostPort>,
@@ -295,7 +321,8 @@ impl Network {
             true => tls_of(&internal.certificate, &internal.key, internal.ca.clone())?,
             false => None,
         };
-        let transport = TransportConfig { tls: tls.clone(), ..TransportConfig::new(key, &config.node.name) };
+        let transport =
+            TransportConfig { tls: tls.clone(), ..TransportConfig::new(key, &config.node.name) };
         let stubs = bound.map(|_| Stubs::of_node(transport.clone()));
         let peers = config.is_cluster().then(|| HttpPeers::new(Stubs::of_node(transport)));
         Ok(Self { tls, stubs, peers, advertised })
@@ -306,7 +333,8 @@ impl Network {
         let Some(place) = config.place(group)? else { return Ok(Place::default()) };
         let transport = self.peers.clone().map(|peers| peers as Arc<dyn PeerTransport>);
         let dir = config.marker_dir();
-        // Not `open_own`, because the directory also holds configuration that other users may have to read.
+        // Not `open_own`, because the directory also holds configuration that other users may have
+        // to read.
         let opened = Directory::open(&dir).with_context(|| format!("open {}", dir.display()));
         let marker = Marker::new(Arc::new(opened.context(Unusable)?));
         Ok(Place {
@@ -319,8 +347,14 @@ impl Network {
         })
     }
 
-    /// Returns where replicas of a group may be: the configured nodes, this one, and the remembered ones.
-    fn addresses(&self, config: &Config, has_replica: bool, contacts: &[HostPort]) -> Vec<HostPort> {
+    /// Returns where replicas of a group may be: the configured nodes, this one, and the remembered
+    /// ones.
+    fn addresses(
+        &self,
+        config: &Config,
+        has_replica: bool,
+        contacts: &[HostPort],
+    ) -> Vec<HostPort> {
         let own = self.advertised.iter().filter(|_| has_replica);
         let mut addresses: Vec<HostPort> = Vec::new();
         for address in config.meta.iter().map(|meta| &meta.address).chain(own).chain(contacts) {
@@ -337,18 +371,30 @@ impl Network {
         Box::new(move |peer, way| match (&local, &stubs, way) {
             (Some(local), _, _) if own.as_ref() == Some(peer) => local.clone(),
             (_, Some(stubs), Way::Direct) => Arc::new(OmStub::new(stubs.clone(), peer.clone())),
-            (_, Some(stubs), Way::Through) => Arc::new(OmStub::through(stubs.clone(), peer.clone())),
+            (_, Some(stubs), Way::Through) => {
+                Arc::new(OmStub::through(stubs.clone(), peer.clone()))
+            }
             (Some(local), None, _) => local.clone(),
-            (None, None, _) => unreachable!("a process without OM has other nodes, and stubs for them"),
+            (None, None, _) => {
+                unreachable!("a process without OM has other nodes, and stubs for them")
+            }
         })
     }
 
-    /// Returns a client of OM that knows the addresses of peers and follows the leader that they name.
-    fn om(&self, config: &Config, local: Option<Arc<meta::Om>>, contacts: &[HostPort]) -> Arc<OmClient> {
+    /// Returns a client of OM that knows the addresses of peers and follows the leader that they
+    /// name.
+    fn om(
+        &self,
+        config: &Config,
+        local: Option<Arc<meta::Om>>,
+        contacts: &[HostPort],
+    ) -> Arc<OmClient> {
         let connect = self.om_connector(local.clone());
         match (config.is_cluster(), local.clone()) {
             (false, Some(local)) => match (&self.stubs, &self.advertised) {
-                (Some(stubs), Some(own)) => OmClient::sole(Arc::new(OmStub::new(stubs.clone(), own.clone()))),
+                (Some(stubs), Some(own)) => {
+                    OmClient::sole(Arc::new(OmStub::new(stubs.clone(), own.clone())))
+                }
                 _ => OmClient::sole(local),
             },
             _ => {
@@ -368,14 +414,23 @@ impl Network {
         Box::new(move |peer, way| match (&local, &stubs, way) {
             (Some(local), _, _) if own.as_ref() == Some(peer) => local.clone(),
             (_, Some(stubs), Way::Direct) => Arc::new(ScmStub::new(stubs.clone(), peer.clone())),
-            (_, Some(stubs), Way::Through) => Arc::new(ScmStub::through(stubs.clone(), peer.clone())),
+            (_, Some(stubs), Way::Through) => {
+                Arc::new(ScmStub::through(stubs.clone(), peer.clone()))
+            }
             (Some(local), None, _) => local.clone(),
-            (None, None, _) => unreachable!("a process without SCM has other nodes, and stubs for them"),
+            (None, None, _) => {
+                unreachable!("a process without SCM has other nodes, and stubs for them")
+            }
         })
     }
 
     /// Returns a client of SCM, which works like that of OM.
-    fn scm(&self, config: &Config, local: Option<Arc<scm::Scm>>, contacts: &[HostPort]) -> Arc<ScmClient> {
+    fn scm(
+        &self,
+        config: &Config,
+        local: Option<Arc<scm::Scm>>,
+        contacts: &[HostPort],
+    ) -> Arc<ScmClient> {
         let connect = self.scm_connector(local.clone());
         match (config.is_cluster(), local.clone()) {
             (false, Some(local)) => match (&self.stubs, &self.advertised) {
@@ -395,7 +450,8 @@ impl Network {
         }
     }
 
-    /// Returns clients of the datanodes. The local one is called directly, unless all calls go over HTTP.
+    /// Returns clients of the datanodes. The local one is called directly, unless all calls go over
+    /// HTTP.
     fn datanodes(&self, local: Option<Arc<datanode::Datanode>>) -> Datanodes {
         let datanodes = match self.stubs.clone() {
             None => Datanodes::local_only(),
@@ -411,10 +467,16 @@ impl Network {
     }
 }
 
-/// Returns the place of a replica that is made from a backup. Meanwhile it votes alone and has no contact with peers.
+/// Returns the place of a replica that is made from a backup. Meanwhile it votes alone and has no
+/// contact with peers.
 pub(crate) fn restored_place(config: &Config, group: Group) -> anyhow::Result<Place> {
     let Some(place) = config.place(group)? else { return Ok(Place::default()) };
-    Ok(Place { member: Some(place.member), voters: place.voters, join: place.is_joining, ..Place::default() })
+    Ok(Place {
+        member: Some(place.member),
+        voters: place.voters,
+        join: place.is_joining,
+        ..Place::default()
+    })
 }
 
 impl Roles {
@@ -424,10 +486,13 @@ impl Roles {
     }
 }
 
-/// Opens the datanode on a thread for blocking work, because recovery reads disks and may take long.
+/// Opens the datanode on a thread for blocking work, because recovery reads disks and may take
+/// long.
 async fn open_datanode(config: DatanodeConfig) -> anyhow::Result<Arc<datanode::Datanode>> {
     let opened = platform::task::spawn_blocking(move || datanode::Datanode::open(config)).await;
-    Ok(Arc::new(opened.context("start the datanode")?.context("start the datanode").context(Unusable)?))
+    Ok(Arc::new(
+        opened.context("start the datanode")?.context("start the datanode").context(Unusable)?,
+    ))
 }
 
 pub(crate) fn scm_config(config: &Config, cluster: &Cluster) -> ScmConfig {
@@ -446,7 +511,11 @@ pub(crate) fn scm_config(config: &Config, cluster: &Cluster) -> ScmConfig {
     }
 }
 
-fn datanode_config(config: &Config, cluster: &Cluster, address: Option<HostPort>) -> DatanodeConfig {
+fn datanode_config(
+    config: &Config,
+    cluster: &Cluster,
+    address: Option<HostPort>,
+) -> DatanodeConfig {
     let defaults = DatanodeConfig::new(config.disk_dirs(), cluster.id);
     DatanodeConfig {
         address,
@@ -460,15 +529,21 @@ fn datanode_config(config: &Config, cluster: &Cluster, address: Option<HostPort>
     }
 }
 
-pub(crate) fn om_config(config: &Config, cluster: &Cluster, key: [u8; 32]) -> anyhow::Result<OmConfig> {
+pub(crate) fn om_config(
+    config: &Config,
+    cluster: &Cluster,
+    key: [u8; 32],
+) -> anyhow::Result<OmConfig> {
     let dir = config.om_dir();
-    let disk =
-        Directory::open_own(&dir).with_context(|| format!("open {}", dir.display())).context(Unusable)?;
+    let disk = Directory::open_own(&dir)
+        .with_context(|| format!("open {}", dir.display()))
+        .context(Unusable)?;
     let lifecycle_day = Day::of_ms(config.om.lifecycle_day.as_ms());
     if lifecycle_day != Day::REAL {
         tracing::warn!(
             day = %String::from(config.om.lifecycle_day),
-            "om.lifecycle_day is shorter than 24h: LIFECYCLE RULES DELETE OBJECTS THAT MUCH EARLIER; meant for tests"
+            "om.lifecycle_day is shorter than 24h: LIFECYCLE RULES DELETE OBJECTS THAT MUCH \
+             EARLIER; meant for tests"
         );
     }
     Ok(OmConfig {

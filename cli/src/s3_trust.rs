@@ -1,4 +1,5 @@
-//! TLS for the command line's own S3 requests: the trusted authority, and the name that a certificate must be for.
+//! TLS for the command line's own S3 requests: the trusted authority, and the name that a
+//! certificate must be for.
 //!
 //! Not here: the handshake (TLS in the crate `client`), requests (the crate `s3-client`).
 
@@ -22,8 +23,8 @@ impl S3Trust {
     /// Trusts certificates that were signed by the authorities in a PEM file.
     pub(crate) fn open(authority: &Path, name: Option<String>) -> anyhow::Result<Self> {
         let authority = authority.to_owned();
-        let trust =
-            Trust::open(&authority).with_context(|| format!("use the authority {}", authority.display()))?;
+        let trust = Trust::open(&authority)
+            .with_context(|| format!("use the authority {}", authority.display()))?;
         Ok(Self { trust, authority, name })
     }
 }
@@ -35,7 +36,8 @@ impl Secure for S3Trust {
         Box::pin(async move {
             let secured = trust.connect(&name, stream).await.map_err(|error| {
                 io::Error::other(format!(
-                    "{error} (the certificate is checked by {} under the name {name}; --ca PEM names another authority)",
+                    "{error} (the certificate is checked by {} under the name {name}; --ca PEM \
+                     names another authority)",
                     authority.display()
                 ))
             })?;

@@ -1,10 +1,12 @@
-//! `ferrozone cluster salvage`: repairs a damaged metadata log, so that a server without peers can start again.
+//! `ferrozone cluster salvage`: repairs a damaged metadata log, so that a server without peers can
+//! start again.
 //!
 //! ```text
 //!   open OM and SCM like a start --> say what would be lost --> ask --> cut off the damaged log, keep its files
 //! ```
 //!
-//! OM comes first, because SCM then adds the containers that OM knows. To finish an interrupted salvage, run it again.
+//! OM comes first, because SCM then adds the containers that OM knows. To finish an interrupted
+//! salvage, run it again.
 //!
 //! Not here: how logs are cut (`consensus`), replicas with peers (`ferrozone admin replace-node`).
 
@@ -79,7 +81,8 @@ pub(crate) fn run(args: &SalvageArgs) -> anyhow::Result<String> {
     }
     let aside: String = aside.iter().map(|path| format!("  {}\n", path.display())).collect();
     Ok(format!(
-        "Done: the server can be started. The damaged files are kept; delete them when nothing is missed:\n{aside}"
+        "Done: the server can be started. The damaged files are kept; delete them when nothing \
+         is missed:\n{aside}"
     ))
 }
 
@@ -88,9 +91,10 @@ fn tell_om(om: &StoppedOm, dir: &Path) -> String {
     let (count, readable) = om.lost();
     let count = count.map_or("an unknown number of".to_owned(), |count| count.to_string());
     let mut text = format!(
-        "The log of buckets and keys in {} is damaged: {damage}.\n\
-         Everything before the damage is kept. What came after it is lost: {count} log entries from the last moments before the \
-         server stopped. A key written then may be missing or have its old content. A key deleted then may be back.\n",
+        "The log of buckets and keys in {} is damaged: {damage}.\nEverything before the damage \
+         is kept. What came after it is lost: {count} log entries from the last moments before \
+         the server stopped. A key written then may be missing or have its old content. A key \
+         deleted then may be back.\n",
         dir.display()
     );
     if !readable.is_empty() {
@@ -107,10 +111,11 @@ fn tell_scm(scm: &StoppedScm, dir: &Path) -> String {
     let Some(damage) = scm.damage() else { return String::new() };
     let count = scm.lost().map_or("an unknown number of".to_owned(), |count| count.to_string());
     format!(
-        "The log of containers in {} is damaged: {damage}.\n\
-         It names no keys. Everything before the damage is kept, and {count} log entries after it are lost. The server makes up \
-         for them when it starts. Space of keys that were deleted lately may stay in use for longer. If there are several \
-         datanodes, one that missed writes in those last moments counts as complete again, and copies made from it lack data.\n",
+        "The log of containers in {} is damaged: {damage}.\nIt names no keys. Everything before \
+         the damage is kept, and {count} log entries after it are lost. The server makes up for \
+         them when it starts. Space of keys that were deleted lately may stay in use for longer. \
+         If there are several datanodes, one that missed writes in those last moments counts as \
+         complete again, and copies made from it lack data.\n",
         dir.display()
     )
 }

@@ -1,4 +1,5 @@
-//! `ferrozone server`: starts the roles in order, says where they listen, and stops callers before those they call.
+//! `ferrozone server`: starts the roles in order, says where they listen, and stops callers before
+//! those they call.
 //!
 //! ```text
 //!   configuration -> identity (cluster, root credentials) -> listeners bound -> roles of this process (roles.rs)
@@ -8,7 +9,8 @@
 //! ```
 //!
 //! Invariants:
-//! * The operators' port answers from the first moment. It reports ready only when this process has started fully.
+//! * The operators' port answers from the first moment. It reports ready only when this process has
+//!   started fully.
 //! * Secrets are printed once, when they are generated, and never logged.
 //!
 //! Not here: what the roles do.
@@ -37,7 +39,8 @@ use tokio_util::sync::CancellationToken;
 use wire::cluster_key::ClusterKey;
 use wire::names::BucketName;
 use wire::om::{
-    Authority, CreateBucket, KeyOrigin, PutUser, Rejection, RetainAccessKeys, Secret, UserId, UserInfo,
+    Authority, CreateBucket, KeyOrigin, PutUser, Rejection, RetainAccessKeys, Secret, UserId,
+    UserInfo,
 };
 use wire::status::Status;
 
@@ -76,7 +79,8 @@ pub(crate) struct ServerArgs {
     /// Address where health, metrics and the admin API are served [default: 127.0.0.1:9001].
     #[arg(long, value_name = "HOST:PORT")]
     admin_addr: Option<SocketAddr>,
-    /// Address where the web console is served [default: 127.0.0.1:9003, or a free port if that one is taken].
+    /// Address where the web console is served [default: 127.0.0.1:9003, or a free port if that one
+    /// is taken].
     #[arg(long, value_name = "HOST:PORT")]
     console_addr: Option<SocketAddr>,
     /// Buckets to create, owned by the root user.
@@ -134,18 +138,21 @@ fn configure(args: &ServerArgs) -> anyhow::Result<Config> {
 fn prepare_data_dir(config: &Config) -> anyhow::Result<()> {
     foreign_data::check(config)?;
 
-    let made = make_private(&config.data_dir).and_then(|()| close_to_others(&config.data_dir, is_ours));
+    let made =
+        make_private(&config.data_dir).and_then(|()| close_to_others(&config.data_dir, is_ours));
     made.with_context(|| {
         format!(
-            "create data directory {}; the server runs as uid {}, which must be allowed to write there",
+            "create data directory {}; the server runs as uid {}, which must be allowed to write \
+             there",
             config.data_dir.display(),
             rustix::process::getuid().as_raw()
         )
     })
 }
 
-/// Returns whether a server creates an entry of this name in its data directory. A directory that holds anything else,
-/// such as a home directory, is not closed to other users; only what the server creates in it is.
+/// Returns whether a server creates an entry of this name in its data directory. A directory that
+/// holds anything else, such as a home directory, is not closed to other users; only what the
+/// server creates in it is.
 fn is_ours(entry: &std::fs::DirEntry) -> bool {
     const DIRECTORIES: &[&str] = &["om", "scm", "disk1", LOST_AND_FOUND];
     const FILES: &[&str] = &["cluster", "credentials", "contacts", "endpoints", "lived"];
@@ -158,7 +165,8 @@ fn is_ours(entry: &std::fs::DirEntry) -> bool {
 fn start_logging(config: &Config) -> anyhow::Result<()> {
     let given = std::env::var("RUST_LOG").or_else(|_| std::env::var("FERROZONE_LOG"));
     let filter = given.unwrap_or_else(|_| config.log.clone());
-    // rustls warns of every client that names the server by its address, which is no fault. A filter for it that is given counts.
+    // rustls warns of every client that names the server by its address, which is no fault. A
+    // filter for it that is given counts.
     let filter = tracing_subscriber::EnvFilter::try_new(format!("rustls=error,{filter}"))
         .with_context(|| format!("log filter {filter:?}"))
         .context(Unusable)?;
@@ -181,11 +189,14 @@ fn raise_open_files() {
 async fn serve(config: Config) -> anyhow::Result<()> {
     let mut stop = Stop::listen()?;
     // Without a listener, SIGHUP would end a server that has no certificates.
-    on_hangup(|| tracing::info!("received SIGHUP, which reloads certificates but not the configuration"))?;
+    on_hangup(|| {
+        tracing::info!("received SIGHUP, which reloads certificates but not the configuration")
+    })?;
     lived::check(&config).context(Unusable)?;
     let cluster = Cluster::establish(&config).context(Unusable)?;
-    let (root, origin) = Credentials::establish(&config.credentials_file(), |name| std::env::var(name).ok())
-        .context(Unusable)?;
+    let (root, origin) =
+        Credentials::establish(&config.credentials_file(), |name| std::env::var(name).ok())
+            .context(Unusable)?;
     let s3_tls = tls_of(&config.s3.certificate, &config.s3.key, None)?;
     let admin_tls = tls_of(&config.admin.certificate, &config.admin.key, None)?;
     let s3_listener = match config.has_role(Role::Gateway) {
@@ -198,7 +209,9 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let s3_address = s3_listener.as_ref().map(TcpListener::local_addr).transpose()?;
     let console_address = console_listener.as_ref().map(TcpListener::local_addr).transpose()?;
     let endpoints = Endpoints {
-        s3: s3_address.map(|address| format!("{}://{address}", scheme(&s3_tls))).unwrap_or_default(),
+        s3: s3_address
+            .map(|address| format!("{}://{address}", scheme(&s3_tls)))
+            .unwrap_or_default(),
         admin: format!("{}://{}", scheme(&admin_tls), admin_listener.local_addr()?),
         console: console_address.map(|address| format!("{}://{address}", scheme(&console_tls))),
         region: config.s3.region.clone(),
@@ -301,13 +314,16 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens the certificate of a listener, if it has one, and reloads it when its files change and on SIGHUP.
+/// Opens the certificate of a listener, if it has one, and reloads it when its files change and on
+/// SIGHUP.
 pub(crate) fn tls_of(
     certificate: &Option<PathBuf>,
     key: &Option<PathBuf>,
     authority: Option<PathBuf>,
 ) -> anyhow::Result<Option<Arc<Tls>>> {
-    let (Some(certificate), Some(key)) = (certificate.clone(), key.clone()) else { return Ok(None) };
+    let (Some(certificate), Some(key)) = (certificate.clone(), key.clone()) else {
+        return Ok(None);
+    };
     let tls = Tls::open(TlsFiles { certificate, key, authority }).context(Unusable)?;
     tls.watch();
 
@@ -343,7 +359,8 @@ fn sender_of(request: &axum::extract::Request, proxies: &[Network]) -> Sender {
     Sender { address: forwarded.or(peer), is_console: false }
 }
 
-/// Returns a service that passes calls on to `api`, each with its sender. It answers 404 until `api` is set.
+/// Returns a service that passes calls on to `api`, each with its sender. It answers 404 until
+/// `api` is set.
 fn late(
     api: Arc<OnceLock<axum::Router>>,
     proxies: Vec<Network>,
@@ -363,7 +380,9 @@ fn late(
         async move {
             match api {
                 Some(api) => tower::ServiceExt::oneshot(api, request).await,
-                None => Ok(axum::response::IntoResponse::into_response(axum::http::StatusCode::NOT_FOUND)),
+                None => Ok(axum::response::IntoResponse::into_response(
+                    axum::http::StatusCode::NOT_FOUND,
+                )),
             }
         }
     })
@@ -388,7 +407,8 @@ async fn begin_serving(
     match put_users(config, cluster, root, &session).await {
         Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
             tracing::warn!(
-                "the disk is full: changes of users and access keys take effect at the next start with room"
+                "the disk is full: changes of users and access keys take effect at the next \
+                 start with room"
             );
         }
         outcome => outcome.context("make the users of the configuration known")?,
@@ -409,7 +429,10 @@ async fn open_session(roles: &Roles) -> anyhow::Result<Arc<Session>> {
         match Session::open(roles.om.clone()).await {
             Ok(session) => return Ok(session),
             Err(CallError::Failed(failure))
-                if matches!(failure.status, Status::Retry | Status::NotLeader | Status::Unknown) =>
+                if matches!(
+                    failure.status,
+                    Status::Retry | Status::NotLeader | Status::Unknown
+                ) =>
             {
                 tracing::warn!(%failure, "waiting for the ozone manager");
                 tokio::time::sleep(OM_WAIT).await;
@@ -426,7 +449,8 @@ pub(crate) async fn bind(key: &str, address: SocketAddr) -> anyhow::Result<TcpLi
         .context(Unusable)
 }
 
-/// Opens the console's port. None if this process has no gateway, or is a cluster's and has no `console.address`.
+/// Opens the console's port. None if this process has no gateway, or is a cluster's and has no
+/// `console.address`.
 async fn bind_console(config: &Config) -> anyhow::Result<Option<TcpListener>> {
     const KEY: &str = "console.address";
     if !config.has_role(Role::Gateway) {
@@ -435,7 +459,8 @@ async fn bind_console(config: &Config) -> anyhow::Result<Option<TcpListener>> {
     match config.console.address {
         Some(address) => bind(KEY, address).await.map(Some),
         None if config.is_cluster() => Ok(None),
-        // Nobody asked for this port. If another program has it, the server must start all the same.
+        // Nobody asked for this port. If another program has it, the server must start all the
+        // same.
         None => match TcpListener::bind(CONSOLE_ADDRESS).await {
             Ok(listener) => Ok(Some(listener)),
             Err(_) => bind(KEY, SocketAddr::new(CONSOLE_ADDRESS.ip(), 0)).await.map(Some),
@@ -481,7 +506,11 @@ async fn put_users(
     session.call(RetainAccessKeys { access_keys }).await
 }
 
-async fn create_buckets(config: &Config, cluster: &Cluster, session: &Session) -> anyhow::Result<()> {
+async fn create_buckets(
+    config: &Config,
+    cluster: &Cluster,
+    session: &Session,
+) -> anyhow::Result<()> {
     let owner = root_user(cluster);
     for name in &config.buckets {
         let name = BucketName::new(name)?;
@@ -514,8 +543,9 @@ fn gateway_config(config: &Config, roles: &Roles) -> anyhow::Result<GatewayConfi
     let connections_max = open_files::share(s3.connections_max, 2);
     if connections_max < s3.connections_max {
         tracing::warn!(
-            "{connections_max} connections are served at once, not {} (s3.connections_max): the process may open only {} files. \
-             Raise its hard limit (ulimit -Hn, or LimitNOFILE of systemd) to twice the number of connections",
+            "{connections_max} connections are served at once, not {} (s3.connections_max): the \
+             process may open only {} files. Raise its hard limit (ulimit -Hn, or LimitNOFILE of \
+             systemd) to twice the number of connections",
             s3.connections_max,
             open_files::limit()
         );
@@ -558,11 +588,14 @@ fn announce(config: &Config, endpoints: &Endpoints, root: &Credentials, origin: 
     let file = file.display();
     let keys = match origin {
         Origin::Generated => format!(
-            "Access key {}   Secret {}\n  (generated; shown once; kept readable by you alone in {file})",
+            "Access key {}   Secret {}\n  (generated; shown once; kept readable by you alone in \
+             {file})",
             root.access_key, root.secret_key
         ),
         Origin::Kept => format!("Access key {}   Secret: in {file}", root.access_key),
-        Origin::Given => format!("Access key {}   Secret: as given by the environment", root.access_key),
+        Origin::Given => {
+            format!("Access key {}   Secret: as given by the environment", root.access_key)
+        }
     };
     let admin = &endpoints.admin;
     let roles: Vec<&str> = config.node.roles.iter().map(|role| role.name()).collect();
@@ -573,11 +606,15 @@ fn announce(config: &Config, endpoints: &Endpoints, root: &Credentials, origin: 
     };
     let mut text = format!("ferrozone {}  {roles}, data {data_dir}\n", env!("CARGO_PKG_VERSION"));
     if let Some(console) = &endpoints.console {
-        text += &format!("  Console  {console}   sign in with the keys below   Help {console}/docs\n");
+        text +=
+            &format!("  Console  {console}   sign in with the keys below   Help {console}/docs\n");
     }
     let any = if config.s3.strict_region { "no" } else { "yes" };
     if config.has_role(Role::Gateway) {
-        text += &format!("  S3       {}   region {} (any accepted: {any})\n", endpoints.s3, endpoints.region);
+        text += &format!(
+            "  S3       {}   region {} (any accepted: {any})\n",
+            endpoints.s3, endpoints.region
+        );
     }
     text += &format!("  Health   {admin}/healthz/ready   Metrics {admin}/metrics\n");
     if config.has_role(Role::Gateway) {
@@ -585,8 +622,8 @@ fn announce(config: &Config, endpoints: &Endpoints, root: &Credentials, origin: 
         let is_default = config.data_dir == Config::default().data_dir;
         let here = if is_default { String::new() } else { format!(" --data-dir {data_dir}") };
         text += &format!(
-            "  {keys}\n  Try: ferrozone mb s3://demo{here}; ferrozone cp README.md s3://demo/{here}\n  \
-             Other S3 clients: eval \"$(ferrozone env{here})\"\n"
+            "  {keys}\n  Try: ferrozone mb s3://demo{here}; ferrozone cp README.md \
+             s3://demo/{here}\n  Other S3 clients: eval \"$(ferrozone env{here})\"\n"
         );
     }
     // The server goes on even if standard output is closed.
@@ -605,7 +642,10 @@ struct Stop {
 impl Stop {
     fn listen() -> anyhow::Result<Self> {
         let listen = |kind| signal(kind).context("listen for signals");
-        Ok(Self { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
+        Ok(Self {
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+        })
     }
 
     async fn wait(&mut self) {

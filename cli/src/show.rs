@@ -1,7 +1,8 @@
 //! Formats answers for people: tables, fields, sizes, ages, numbers.
 //!
-//! Tables fit 80 to 120 columns for clusters of the usual size. They have no lines between rows and no blanks at the
-//! ends of lines, so that shell tools can cut and compare them. Numbers are aligned to the right.
+//! Tables fit 80 to 120 columns for clusters of the usual size. They have no lines between rows and
+//! no blanks at the ends of lines, so that shell tools can cut and compare them. Numbers are
+//! aligned to the right.
 //!
 //! Invariant: the same input gives the same text. The current time is an argument.
 //!
@@ -42,8 +43,10 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
 /// Formats names with their values, one per line.
 pub(crate) fn fields(fields: &[(&str, String)]) -> String {
     let width = fields.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
-    let text: String =
-        fields.iter().map(|(name, value)| format!("{name:<width$}  {}\n", printable(value))).collect();
+    let text: String = fields
+        .iter()
+        .map(|(name, value)| format!("{name:<width$}  {}\n", printable(value)))
+        .collect();
     lines(&text)
 }
 
@@ -73,7 +76,8 @@ pub(crate) fn bound(bound: Option<u64>, show: impl Fn(u64) -> String) -> String 
     bound.map_or_else(|| "-".to_owned(), show)
 }
 
-/// Formats a duration in the largest unit that leaves two digits or fewer: `45 s`, `3 min`, `2 h`, `5 d`.
+/// Formats a duration in the largest unit that leaves two digits or fewer: `45 s`, `3 min`, `2 h`,
+/// `5 d`.
 pub(crate) fn span(ms: u64) -> String {
     let seconds = ms / 1000;
     match seconds {
@@ -99,7 +103,8 @@ pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Returns a bar that counts things whose number is not known in advance. It is hidden without a terminal.
+/// Returns a bar that counts things whose number is not known in advance. It is hidden without a
+/// terminal.
 pub(crate) fn counter(things: &str) -> ProgressBar {
     let style = format!("{{spinner}} {{human_pos}} {things}, {{elapsed}}");
     let style = ProgressStyle::with_template(&style).expect("the template is well-formed");
@@ -119,7 +124,8 @@ pub(crate) const fn replica_count(replication: Replication) -> u64 {
     }
 }
 
-/// Returns the first 8 characters of an id. They tell a cluster's datanodes apart, and every command accepts them.
+/// Returns the first 8 characters of an id. They tell a cluster's datanodes apart, and every
+/// command accepts them.
 pub(crate) fn short(id: &impl ToString) -> String {
     id.to_string().chars().take(8).collect()
 }
@@ -139,7 +145,8 @@ mod tests {
     #[test]
     fn numbers_stand_to_the_right_and_lines_end_without_blanks() {
         let rows = [["a", "1", "x"], ["long", "100", ""]];
-        let text = table(&["name", ">keys", "note"], rows.map(|row| row.map(str::to_owned).to_vec()));
+        let text =
+            table(&["name", ">keys", "note"], rows.map(|row| row.map(str::to_owned).to_vec()));
         assert_eq!(text, "NAME  KEYS  NOTE\na        1  x\nlong   100\n");
         assert_eq!(table(&["name"], []), "none\n");
     }
@@ -148,7 +155,10 @@ mod tests {
     fn names_cannot_tear_the_terminal() {
         let text = table(&["name"], [vec!["a\x1b[2Jb\nc".to_owned()]]);
         assert_eq!(text, "NAME\na\\u{1b}[2Jb\\nc\n");
-        assert_eq!(fields(&[("a", "b\r".to_owned()), ("longer", String::new())]), "a       b\\r\nlonger\n");
+        assert_eq!(
+            fields(&[("a", "b\r".to_owned()), ("longer", String::new())]),
+            "a       b\\r\nlonger\n"
+        );
     }
 
     #[test]

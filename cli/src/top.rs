@@ -1,7 +1,7 @@
 //! `ferrozone top`: shows the cluster live in a terminal: problems, requests, datanodes, repair.
 //!
-//! Everything comes from the admin API, so any node can be asked. If it does not answer, the screen says so and goes on
-//! asking.
+//! Everything comes from the admin API, so any node can be asked. If it does not answer, the screen
+//! says so and goes on asking.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -111,7 +111,11 @@ fn requests(activity: &Activity) -> String {
     let line = |period: &Period, ms: u64| {
         let latency = period.latency.get("all").map(|latency| {
             let ms = |us: u64| us as f64 / 1000.0;
-            format!("; half within {:.1} ms, 99% within {:.1} ms", ms(latency.p50_us), ms(latency.p99_us))
+            format!(
+                "; half within {:.1} ms, 99% within {:.1} ms",
+                ms(latency.p50_us),
+                ms(latency.p99_us)
+            )
         });
         format!(
             "{:.1}/s, {} errors of clients, {} of the server; {}/s in, {}/s out{}",
@@ -132,7 +136,8 @@ fn requests(activity: &Activity) -> String {
     format!("\n{}", fields(&lines))
 }
 
-/// Draws over the former screen, without a moment in which it is empty. Lines that do not fit are cut.
+/// Draws over the former screen, without a moment in which it is empty. Lines that do not fit are
+/// cut.
 fn draw(text: &str) -> anyhow::Result<()> {
     let (rows, columns) = ::console::Term::stdout().size();
     let mut screen = "\x1b[H".to_owned();
@@ -153,12 +158,16 @@ mod tests {
     fn requests_are_shown_as_rates() {
         let period = r#"{"requests": 50, "client_errors": 1, "server_errors": 0, "bytes_in": 10240, "bytes_out": 0,
             "latency": {"all": {"requests": 50, "p50_us": 900, "p99_us": 12000}}}"#;
-        let text = format!(r#"{{"period_ms": 10000, "total": {period}, "periods": [{period}, {period}]}}"#);
+        let text = format!(
+            r#"{{"period_ms": 10000, "total": {period}, "periods": [{period}, {period}]}}"#
+        );
         let text = requests(&serde_json::from_str(&text).unwrap());
         assert_eq!(
             text,
-            "\nrequests now  5.0/s, 1 errors of clients, 0 of the server; 1.0 KiB/s in, 0 B/s out; half within 0.9 ms, 99% within 12.0 ms\n\
-             last hour     2.5/s, 1 errors of clients, 0 of the server; 512 B/s in, 0 B/s out; half within 0.9 ms, 99% within 12.0 ms\n"
+            "\nrequests now  5.0/s, 1 errors of clients, 0 of the server; 1.0 KiB/s in, 0 B/s \
+             out; half within 0.9 ms, 99% within 12.0 ms\nlast hour     2.5/s, 1 errors of \
+             clients, 0 of the server; 512 B/s in, 0 B/s out; half within 0.9 ms, 99% within \
+             12.0 ms\n"
         );
     }
 }

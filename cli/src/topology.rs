@@ -1,11 +1,13 @@
-//! A node's place in its cluster: its roles, the meta nodes, and whether these settings are consistent.
+//! A node's place in its cluster: its roles, the meta nodes, and whether these settings are
+//! consistent.
 //!
-//! A mistake here can cost a cluster its data, because two replicas under one raft id vote twice. So every
-//! contradiction is refused at start, with advice.
+//! A mistake here can cost a cluster its data, because two replicas under one raft id vote twice.
+//! So every contradiction is refused at start, with advice.
 //!
 //! Invariants:
-//! * The first voters of both groups have the same `[[meta]]` entries, which name these voters. Later changes are kept
-//!   in Raft. Any other node uses the entries only to find the groups at its first start.
+//! * The first voters of both groups have the same `[[meta]]` entries, which name these voters.
+//!   Later changes are kept in Raft. Any other node uses the entries only to find the groups at its
+//!   first start.
 //! * A node that joins later is in no entry of its own file, and its raft ids are in none either.
 //!
 //! Not here: reading the file (see `config`), making it (see `cluster_init`).
@@ -41,7 +43,8 @@ pub(crate) enum Role {
 
 impl Role {
     /// All roles, which is the default.
-    pub(crate) const ALL: [Self; 5] = [Self::Om, Self::Scm, Self::Datanode, Self::Gateway, Self::Admin];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Om, Self::Scm, Self::Datanode, Self::Gateway, Self::Admin];
 
     /// Returns the name that the configuration uses.
     pub(crate) const fn name(self) -> &'static str {
@@ -55,7 +58,8 @@ impl Role {
     }
 }
 
-/// A node that had OM and SCM when the file was made. In a first voter's file: one of the first voters of both groups.
+/// A node that had OM and SCM when the file was made. In a first voter's file: one of the first
+/// voters of both groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct MetaNode {
@@ -98,7 +102,8 @@ pub(crate) struct GroupPlace {
 }
 
 impl Config {
-    /// Returns whether the configuration names meta nodes. Without them the process is a single server.
+    /// Returns whether the configuration names meta nodes. Without them the process is a single
+    /// server.
     pub(crate) fn is_cluster(&self) -> bool {
         !self.meta.is_empty()
     }
@@ -108,7 +113,8 @@ impl Config {
         self.node.roles.contains(&role)
     }
 
-    /// Returns the address where other nodes reach this one. `None` outside a cluster: then it is the bound address.
+    /// Returns the address where other nodes reach this one. `None` outside a cluster: then it is
+    /// the bound address.
     pub(crate) fn advertised(&self) -> anyhow::Result<Option<HostPort>> {
         if let Some(address) = &self.internal.advertise {
             return Ok(Some(address.clone()));
@@ -126,7 +132,8 @@ impl Config {
         Ok(Some(address.into()))
     }
 
-    /// Returns this node's place in a group. `None` if it has no replica of it or is a single server.
+    /// Returns this node's place in a group. `None` if it has no replica of it or is a single
+    /// server.
     pub(crate) fn place(&self, group: Group) -> anyhow::Result<Option<GroupPlace>> {
         let (name, role, raft_id, join, incarnation) = match group {
             Group::Om => ("om", Role::Om, self.om.raft_id, self.om.join, self.om.incarnation),
@@ -153,16 +160,22 @@ impl Config {
         let Some(own) = own else {
             let known: Vec<&str> = self.meta.iter().map(|entry| entry.name.as_str()).collect();
             bail!(
-                "node.roles has {name}, but {node} is not among the [[meta]] nodes ({}); correct node.name, or set \
-                 {name}.join for a node that is to be added to a running cluster",
+                "node.roles has {name}, but {node} is not among the [[meta]] nodes ({}); correct \
+                 node.name, or set {name}.join for a node that is to be added to a running \
+                 cluster",
                 known.join(", ")
             );
         };
         if raft_id.is_some_and(|raft_id| raft_id != own.raft_id) {
             bail!("{name}.raft_id is not {}, which the [[meta]] entry of {node} says", own.raft_id);
         }
-        if let Some(address) = self.internal.advertise.as_ref().filter(|address| **address != own.address) {
-            bail!("internal.advertise is {address}, but the [[meta]] entry of {node} says {}", own.address);
+        if let Some(address) =
+            self.internal.advertise.as_ref().filter(|address| **address != own.address)
+        {
+            bail!(
+                "internal.advertise is {address}, but the [[meta]] entry of {node} says {}",
+                own.address
+            );
         }
         let voters = self.meta.iter().map(MetaNode::member).collect();
         Ok(Some(GroupPlace { member: own.member(), voters, is_joining: false }))
@@ -177,17 +190,21 @@ impl Config {
     ) -> anyhow::Result<GroupPlace> {
         let (Some(raft_id), Some(incarnation)) = (raft_id, incarnation) else {
             bail!(
-                "{name}.join needs {name}.raft_id and {name}.incarnation; `ferrozone cluster add-node` draws them"
+                "{name}.join needs {name}.raft_id and {name}.incarnation; `ferrozone cluster \
+                 add-node` draws them"
             );
         };
         if raft_id == 0 {
             bail!("{name}.raft_id must be at least 1");
         }
-        let taken =
-            self.meta.iter().find(|entry| entry.raft_id == raft_id || entry.incarnation == incarnation);
+        let taken = self
+            .meta
+            .iter()
+            .find(|entry| entry.raft_id == raft_id || entry.incarnation == incarnation);
         if let Some(entry) = taken {
             bail!(
-                "{name}.raft_id {raft_id} or its incarnation is that of {} in [[meta]]; a node that joins needs new ones",
+                "{name}.raft_id {raft_id} or its incarnation is that of {} in [[meta]]; a node \
+                 that joins needs new ones",
                 entry.name
             );
         }
@@ -207,14 +224,18 @@ impl Config {
         if !self.is_cluster() {
             if matches!(self.om.replication, Replicas::Three) {
                 bail!(
-                    "om.replication is three, but a single server has one datanode and could store nothing; remove the \
-                     setting, or make a cluster with `ferrozone cluster init`"
+                    "om.replication is three, but a single server has one datanode and could \
+                     store nothing; remove the setting, or make a cluster with `ferrozone \
+                     cluster init`"
                 );
             }
             for role in [Role::Om, Role::Scm] {
                 if !self.has_role(role) {
                     let name = role.name();
-                    bail!("node.roles leaves out {name}, but no [[meta]] entry says where {name} runs");
+                    bail!(
+                        "node.roles leaves out {name}, but no [[meta]] entry says where {name} \
+                         runs"
+                    );
                 }
             }
         }
@@ -238,7 +259,8 @@ impl Config {
                 bail!("set both {section}.certificate and {section}.key, or neither");
             }
         }
-        if self.internal.tls && (self.internal.certificate.is_none() || self.internal.ca.is_none()) {
+        if self.internal.tls && (self.internal.certificate.is_none() || self.internal.ca.is_none())
+        {
             bail!("internal.tls needs internal.certificate, internal.key and internal.ca");
         }
         Ok(())
@@ -259,7 +281,10 @@ impl Config {
                 ];
                 if let Some((what, _)) = twice.into_iter().find(|(_, is_same)| *is_same) {
                     let (a, b) = (&other.name, &entry.name);
-                    bail!("two [[meta]] entries ({a} and {b}) have one {what}; each node needs its own");
+                    bail!(
+                        "two [[meta]] entries ({a} and {b}) have one {what}; each node needs its \
+                         own"
+                    );
                 }
             }
             seen.push(entry);
@@ -300,7 +325,10 @@ impl Config {
 
 fn exists(key: &str, file: &Path) -> anyhow::Result<()> {
     if !file.is_file() {
-        bail!("{key} names {}, which does not exist; copy the node's whole directory", file.display());
+        bail!(
+            "{key} names {}, which does not exist; copy the node's whole directory",
+            file.display()
+        );
     }
     Ok(())
 }
@@ -344,7 +372,8 @@ incarnation = "00000000-0000-0000-0000-000000000002"
 
     #[test]
     fn joining_node_brings_its_own_place() {
-        let text = CLUSTER.replace("name = \"m1\"\n[internal]\naddress = \"0.0.0.0:9002\"", JOINING);
+        let text =
+            CLUSTER.replace("name = \"m1\"\n[internal]\naddress = \"0.0.0.0:9002\"", JOINING);
         let place = load(&text).unwrap().place(Group::Scm).unwrap().unwrap();
         assert_eq!((place.member.raft_id, place.voters.len(), place.is_joining), (4, 0, true));
     }
@@ -364,7 +393,8 @@ incarnation = "00000000-0000-0000-0000-000000000004""#;
     #[test]
     fn contradictions_are_refused_with_what_to_do() {
         let without_entry = CLUSTER.replacen("\"m1\"", "\"m7\"", 1);
-        let joining = CLUSTER.replace("name = \"m1\"\n[internal]\naddress = \"0.0.0.0:9002\"", JOINING);
+        let joining =
+            CLUSTER.replace("name = \"m1\"\n[internal]\naddress = \"0.0.0.0:9002\"", JOINING);
         for (text, part) in [
             (CLUSTER.replace("raft_id = 2", "raft_id = 1"), "(m1 and m2) have one raft_id"),
             (CLUSTER.replace("\"m2\"", "\"m1\""), "have one name"),
@@ -374,11 +404,15 @@ incarnation = "00000000-0000-0000-0000-000000000004""#;
             (CLUSTER.replace("m2:9002", "m2"), "is no host:port"),
             (without_entry, "m7 is not among the [[meta]] nodes (m1, m2)"),
             (
-                CLUSTER.replace("name = \"m1\"\n[int", "name = \"m1\"\nroles = [\"gateway\"]\n[int"),
+                CLUSTER
+                    .replace("name = \"m1\"\n[int", "name = \"m1\"\nroles = [\"gateway\"]\n[int"),
                 "node.roles leaves out om",
             ),
             (CLUSTER.replace("[internal]", "[om]\nraft_id = 9\n[internal]"), "om.raft_id is not 1"),
-            (CLUSTER.replace("[internal]", "[internal]\nadvertise = \"x:1\""), "advertise is x:1, but"),
+            (
+                CLUSTER.replace("[internal]", "[internal]\nadvertise = \"x:1\""),
+                "advertise is x:1, but",
+            ),
             (CLUSTER.replace("0.0.0.0:9002", "0.0.0.0:0"), "not 0"),
             (CLUSTER.replace("[internal]", "[internal]\ntls = true"), "internal.tls needs"),
             (joining.replace("raft_id = 4", "raft_id = 2"), "needs new ones"),

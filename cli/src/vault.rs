@@ -1,4 +1,5 @@
-//! Named encryption keys in HashiCorp Vault (or OpenBao): its transit engine seals and opens data keys.
+//! Named encryption keys in HashiCorp Vault (or OpenBao): its transit engine seals and opens data
+//! keys.
 //!
 //! The key of SSE-S3 stays with OM, and so does what OM sealed before Vault was configured.
 //!
@@ -31,7 +32,8 @@ use crate::s3_trust::S3Trust;
 const SEALED: &[u8] = b"vault:";
 /// Maximum number of connections to Vault. More requests wait.
 const CONNECTIONS_MAX: usize = 16;
-/// How long Vault may take for a request, with the time for which that waits for a connection. Clients of S3 wait as long.
+/// How long Vault may take for a request, with the time for which that waits for a connection.
+/// Clients of S3 wait as long.
 const DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum size of an answer in bytes. A sealed data key has about 100.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
@@ -52,7 +54,8 @@ impl Vault {
             true => {
                 let authority =
                     config.ca.clone().or_else(system_authorities).context("vault.ca is missing")?;
-                Some(Arc::new(S3Trust::open(&authority, None).context("vault.ca")?) as Arc<dyn Secure>)
+                Some(Arc::new(S3Trust::open(&authority, None).context("vault.ca")?)
+                    as Arc<dyn Secure>)
             }
             false => None,
         };
@@ -62,7 +65,13 @@ impl Vault {
     }
 
     /// Performs `encrypt` or `decrypt` with a key. Returns the field `wanted` of the answer.
-    async fn ask(&self, verb: &str, key: &str, body: &Value, wanted: &str) -> Result<String, CallError> {
+    async fn ask(
+        &self,
+        verb: &str,
+        key: &str,
+        body: &Value,
+        wanted: &str,
+    ) -> Result<String, CallError> {
         // Vault has no other names, and these would change the path.
         let is_usual = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
         if !key.chars().all(is_usual) || key.starts_with('.') {
@@ -73,14 +82,16 @@ impl Vault {
         };
         // Read each time, because agents renew it.
         let token = tokio::fs::read_to_string(&self.token_file).await;
-        let token = token.map_err(|error| failed(format!("read {}: {error}", self.token_file.display())))?;
-        let token =
-            HeaderValue::from_str(token.trim()).map_err(|_| failed("the token is no header".to_owned()))?;
+        let token = token
+            .map_err(|error| failed(format!("read {}: {error}", self.token_file.display())))?;
+        let token = HeaderValue::from_str(token.trim())
+            .map_err(|_| failed("the token is no header".to_owned()))?;
         let headers = HeaderMap::from_iter([("x-vault-token".parse().expect("a name"), token)]);
         let path = format!("/v1/{}/{verb}/{key}", self.engine);
         let answered = self.pool.post(&path, headers, body.to_string().into(), ANSWER_BYTES_MAX);
-        let answered =
-            timeout(DEADLINE, answered).await.map_err(|_| failed("no answer in time".to_owned()))?;
+        let answered = timeout(DEADLINE, answered)
+            .await
+            .map_err(|_| failed("no answer in time".to_owned()))?;
         let (status, answer) = answered.map_err(|error| failed(error.to_string()))?;
         let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
         if let (StatusCode::OK, Some(found)) = (status, answer["data"][wanted].as_str()) {
@@ -115,7 +126,8 @@ impl KeyService for Vault {
         let body = json!({ "ciphertext": String::from_utf8_lossy(sealed) });
         let plain = self.ask("decrypt", key, &body, "plaintext").await?;
         let plain = BASE64_STANDARD.decode(plain).ok().and_then(|plain| plain.try_into().ok());
-        let key = plain.ok_or_else(|| Failure::new(Status::Internal, "Vault's answer is not a data key"))?;
+        let key = plain
+            .ok_or_else(|| Failure::new(Status::Internal, "Vault's answer is not a data key"))?;
         Ok(DataKey(key))
     }
 

@@ -1,5 +1,5 @@
-//! Tests a cluster of real processes made by `cluster init`: members that come and go, HTTPS for operators, and
-//! mistakes in configurations, which are refused at start or at the first contact.
+//! Tests a cluster of real processes made by `cluster init`: members that come and go, HTTPS for
+//! operators, and mistakes in configurations, which are refused at start or at the first contact.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
@@ -49,13 +49,16 @@ fn lost_meta_node_is_replaced_by_two_commands() {
         let group = cluster.run(&first, "admin om members").good();
         group.lines().any(|line| line.contains(&second) && line.contains("leads")).then_some(())
     });
-    // The file of a first voter, or of another cluster, does not describe a node that waits to be added.
+    // The file of a first voter, or of another cluster, does not describe a node that waits to be
+    // added.
     let of_first = cluster.file(&second, "node.toml");
-    let error = cluster.run(&first, &format!("admin om add-peer {}", of_first.display())).refused(1);
+    let error =
+        cluster.run(&first, &format!("admin om add-peer {}", of_first.display())).refused(1);
     assert!(error.contains("one of the first voters"), "{error}");
     let other = Cluster::make(1, &[]);
     let of_other = other.file(&other.hosts[0], "node.toml");
-    let error = cluster.run(&first, &format!("admin om add-peer {}", of_other.display())).refused(1);
+    let error =
+        cluster.run(&first, &format!("admin om add-peer {}", of_other.display())).refused(1);
     assert!(error.contains("is of cluster"), "{error}");
 
     cluster.kill(&lost);
@@ -66,7 +69,8 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     assert_eq!(code, 78, "{}", server.said());
     cluster.kill(&lost);
     let add = format!(
-        "cluster add-node --from cluster --host {lost} --name new --roles om,scm,datanode,gateway,admin"
+        "cluster add-node --from cluster --host {lost} --name new --roles \
+         om,scm,datanode,gateway,admin"
     );
     let words: Vec<&str> = add.split(' ').collect();
     let told = Said::of(ferrozone().current_dir(cluster.dir.path()).args(words)).good();
@@ -78,7 +82,10 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     assert!(progress.contains("om: new (raft id 4): votes"), "{progress}");
     let voter = |node: &str| (node.to_owned(), "voter".to_owned());
     for service in ["om", "scm"] {
-        assert_eq!(members(&cluster, &first, service), [voter(&first), voter(&second), voter("new")]);
+        assert_eq!(
+            members(&cluster, &first, service),
+            [voter(&first), voter(&second), voter("new")]
+        );
     }
     // Repeated, the command finds that all is done.
     cluster.run(&first, &format!("admin replace-node {lost} cluster/new/node.toml")).good();
@@ -89,9 +96,11 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     cluster.run(&first, &format!("admin datanode forget {lost}")).good();
     assert_eq!(cluster.run(&first, "sh key cat /s3v/photos/a").good().len(), 1 << 20);
 
-    // Nodes remember members that were added, so the new node and a follower go on without the first.
+    // Nodes remember members that were added, so the new node and a follower go on without the
+    // first.
     wait_until("contacts", || {
-        let text = std::fs::read_to_string(cluster.file("new", "data/contacts.json")).unwrap_or_default();
+        let text =
+            std::fs::read_to_string(cluster.file("new", "data/contacts.json")).unwrap_or_default();
         text.contains(&second).then_some(())
     });
     cluster.kill(&first);
@@ -103,7 +112,8 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     // The file of a fresh datanode names only the new node, which is enough to find the group.
     let fresh = free_hosts(1).remove(0);
     let add = format!(
-        "cluster add-node --from cluster --host {fresh} --roles datanode,admin --gone {first},{second}"
+        "cluster add-node --from cluster --host {fresh} --roles datanode,admin --gone \
+         {first},{second}"
     );
     let words: Vec<&str> = add.split(' ').collect();
     Said::of(ferrozone().current_dir(cluster.dir.path()).args(words)).good();
@@ -126,7 +136,8 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
         ("node.pem", 0o644),
         ("ca.pem", 0o644),
     ] {
-        let found = std::fs::metadata(cluster.file(&node, name)).unwrap().permissions().mode() & 0o777;
+        let found =
+            std::fs::metadata(cluster.file(&node, name)).unwrap().permissions().mode() & 0o777;
         assert_eq!(found & !0o044, mode & !0o044, "{name} is {found:o}");
         assert!(mode != 0o600 || found == 0o600, "{name} is {found:o}");
     }
@@ -146,7 +157,8 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
     let endpoints = std::fs::read_to_string(cluster.file(&node, "data/endpoints.json")).unwrap();
     assert!(endpoints.contains(&url), "{endpoints}");
     assert!(cluster.run(&node, "admin status").good().contains("1 voter"));
-    // The address alone is enough, because the authority lies beside the cluster's file. Another authority is refused.
+    // The address alone is enough, because the authority lies beside the cluster's file. Another
+    // authority is refused.
     let by_address = |ca: Option<&Path>| {
         let mut command = ferrozone();
         command
@@ -173,7 +185,10 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
     assert!(error.contains("is checked by") && error.contains("--ca PEM"), "{error}");
     // `env` finds the credentials, which lie beside the configuration.
     let env = Said::of(ferrozone().arg("env").arg(cluster.file(&node, "data"))).good();
-    assert!(env.contains(&format!("https://{node}:9000")) && env.contains("AWS_SECRET_ACCESS_KEY="), "{env}");
+    assert!(
+        env.contains(&format!("https://{node}:9000")) && env.contains("AWS_SECRET_ACCESS_KEY="),
+        "{env}"
+    );
 }
 
 #[test]
@@ -188,7 +203,8 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
     // A copy of a running node's directory is refused, because another process holds its place.
     let copy = cluster.dir.path().join("cluster/copy");
     std::fs::create_dir(&copy).unwrap();
-    for name in ["node.toml", "cluster.json", "credentials.json", "ca.pem", "node.pem", "node.key"] {
+    for name in ["node.toml", "cluster.json", "credentials.json", "ca.pem", "node.pem", "node.key"]
+    {
         std::fs::copy(cluster.file(&node, name), copy.join(name)).unwrap();
     }
     let refused = |cluster: &mut Cluster, node: &str| {
@@ -199,16 +215,30 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
         cluster.kill(node);
         said
     };
-    edit(&copy.join("node.toml"), &format!("address = \"{node}:9001\""), "address = \"127.0.0.1:0\"");
-    edit(&copy.join("node.toml"), &format!("address = \"{node}:9000\""), "address = \"127.0.0.1:0\"");
+    edit(
+        &copy.join("node.toml"),
+        &format!("address = \"{node}:9001\""),
+        "address = \"127.0.0.1:0\"",
+    );
+    edit(
+        &copy.join("node.toml"),
+        &format!("address = \"{node}:9000\""),
+        "address = \"127.0.0.1:0\"",
+    );
     let said = refused(&mut cluster, "copy");
-    assert!(said.contains("raft id 1 answers at") && said.contains("Stop one of the two"), "{said}");
+    assert!(
+        said.contains("raft id 1 answers at") && said.contains("Stop one of the two"),
+        "{said}"
+    );
 
     // The key file is that of another cluster.
     let other = Cluster::make(1, &[]);
     let own = std::fs::read(cluster.file(&datanode, "cluster.json")).unwrap();
-    std::fs::copy(other.file(&other.hosts[0], "cluster.json"), cluster.file(&datanode, "cluster.json"))
-        .unwrap();
+    std::fs::copy(
+        other.file(&other.hosts[0], "cluster.json"),
+        cluster.file(&datanode, "cluster.json"),
+    )
+    .unwrap();
     let said = refused(&mut cluster, &datanode);
     assert!(said.contains("files of two clusters were mixed"), "{said}");
     // Without the id in the configuration, the mistake is found at the first contact.
@@ -246,8 +276,11 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
     cluster.wait_ready(&datanode);
     let twin = free_hosts(1).remove(0);
     let twin_dir = cluster.dir.path().join("cluster/twin");
-    let copied =
-        std::process::Command::new("cp").arg("-r").arg(cluster.file(&datanode, "")).arg(&twin_dir).status();
+    let copied = std::process::Command::new("cp")
+        .arg("-r")
+        .arg(cluster.file(&datanode, ""))
+        .arg(&twin_dir)
+        .status();
     assert!(copied.unwrap().success());
     edit(&twin_dir.join("node.toml"), &datanode, &twin);
     let _ = std::fs::remove_file(twin_dir.join("data/endpoints.json"));
@@ -269,8 +302,11 @@ fn meta_node_from_a_copied_directory_is_refused_beside_the_first() {
     // The copy has another name and address, like a machine restored from a backup.
     let twin = free_hosts(1).remove(0);
     let twin_dir = cluster.dir.path().join("cluster/twin");
-    let copied =
-        std::process::Command::new("cp").arg("-r").arg(cluster.file(&original, "")).arg(&twin_dir).status();
+    let copied = std::process::Command::new("cp")
+        .arg("-r")
+        .arg(cluster.file(&original, ""))
+        .arg(&twin_dir)
+        .status();
     assert!(copied.unwrap().success());
     edit(&twin_dir.join("node.toml"), &original, &twin);
     let _ = std::fs::remove_file(twin_dir.join("data/endpoints.json"));

@@ -1,4 +1,5 @@
-//! Tests the operators' commands against a server with all roles: tables, JSON, refusals and exit codes.
+//! Tests the operators' commands against a server with all roles: tables, JSON, refusals and exit
+//! codes.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
@@ -6,12 +7,14 @@ mod support;
 
 use support::{Said, Sole, ferrozone, wait_until};
 
-/// Replaces numbers, sizes, ages and ids by `#`, and runs of blanks by one, so that the text is the same in every run.
+/// Replaces numbers, sizes, ages and ids by `#`, and runs of blanks by one, so that the text is the
+/// same in every run.
 fn stable(text: &str) -> String {
     let mut out = String::new();
     for line in text.lines() {
         let words = line.split_whitespace().map(|word| {
-            let is_id = word.len() >= 8 && word.chars().all(|c| c.is_ascii_hexdigit() || "-.".contains(c));
+            let is_id =
+                word.len() >= 8 && word.chars().all(|c| c.is_ascii_hexdigit() || "-.".contains(c));
             if is_id || word.starts_with(|c: char| c.is_ascii_digit()) { "#" } else { word }
         });
         out.push_str(&words.collect::<Vec<_>>().join(" "));
@@ -29,10 +32,11 @@ fn every_noun_answers_with_a_table_and_with_json() {
 
     let status = stable(&server.run("admin status").good());
     // The disk belongs to the test machine, so it may be full without any fault of this program.
-    let is_disk_full = status.starts_with("WARNING: disk") && status.matches("WARNING").count() == 1;
+    let is_disk_full =
+        status.starts_with("WARNING: disk") && status.matches("WARNING").count() == 1;
     assert!(is_disk_full || status.starts_with("All is well.\n\nom "), "{status}");
-    let glance =
-        "om # voter, replica # leads, term #\nscm # voter, replica # leads, term #\ndatanodes # of # live;";
+    let glance = "om # voter, replica # leads, term #\nscm # voter, replica # leads, term #\n\
+                  datanodes # of # live;";
     assert!(status.contains(glance), "{status}");
     assert_eq!(server.run("admin status --check").code, if is_disk_full { 10 } else { 0 });
     for (line, head) in [
@@ -42,7 +46,8 @@ fn every_noun_answers_with_a_table_and_with_json() {
         ("admin scm members", "RAFT ID NODE ADDRESS ROLE HEALTH BEHIND\n"),
         (
             "admin datanode list",
-            "NODE ID RACK HEALTH STATE DISKS FREE OF CONTAINERS NEEDING IT\nnode1 # live in service # #",
+            "NODE ID RACK HEALTH STATE DISKS FREE OF CONTAINERS NEEDING IT\nnode1 # live in \
+             service # #",
         ),
         ("admin datanode show node1", "node node1\nid #\naddress in process\n"),
         ("admin container list", "ID STATE REPLICAS USED OPENED HEALTH DATANODES\n# open # of # #"),
@@ -51,7 +56,8 @@ fn every_noun_answers_with_a_table_and_with_json() {
         ("admin pipeline list", "ID REPLICAS DATANODES OPEN CONTAINERS\n# # of # node1 #\n"),
         (
             "admin repair",
-            "missing # containers: no whole replica can be reached\nunder-replicated # containers\n",
+            "missing # containers: no whole replica can be reached\nunder-replicated # \
+             containers\n",
         ),
         ("admin where s3://photos/a/b", "key s3://photos/a/b\nsize # MiB\netag"),
         ("sh volume list", "VOLUME OWNER BUCKETS BOUND USED BOUND CREATED\ns3v"),
@@ -97,7 +103,9 @@ fn namespace_has_owners_bounds_and_links() {
     server.run("sh volume create /sales --user ann --space-quota 1GiB --namespace-quota 1").good();
     let volume = server.run("sh volume info sales").good();
     assert!(
-        volume.contains("ann") && volume.contains("0 of 1\n") && volume.contains("0 B of 1.0 GiB\n"),
+        volume.contains("ann")
+            && volume.contains("0 of 1\n")
+            && volume.contains("0 B of 1.0 GiB\n"),
         "{volume}"
     );
     server.run("sh volume update /sales --user bob").good();
@@ -112,10 +120,16 @@ fn namespace_has_owners_bounds_and_links() {
     let link = server.run("sh bucket link /sales/q1-2026 /s3v/first-quarter").good();
     assert!(link.contains("link to") && link.contains("/sales/q1-2026"), "{link}");
     server.run("sh key put /s3v/first-quarter/a small").good();
-    assert!(server.run("sh key put /s3v/first-quarter/b small").code != 0, "the bucket takes one key");
+    assert!(
+        server.run("sh key put /s3v/first-quarter/b small").code != 0,
+        "the bucket takes one key"
+    );
     server.run("sh bucket setquota /sales/q1-2026 --namespace-quota 5").good();
     server.run("sh key put /s3v/first-quarter/b small").good();
-    assert!(server.run("sh key put /s3v/first-quarter/c large").code != 0, "the bucket takes 1 MiB");
+    assert!(
+        server.run("sh key put /s3v/first-quarter/c large").code != 0,
+        "the bucket takes 1 MiB"
+    );
     server.run("sh bucket clrquota /sales/q1-2026 --space-quota").good();
     server.run("sh key put /s3v/first-quarter/c large").good();
     let bucket = server.run("sh bucket info /sales/q1-2026").good();
@@ -146,7 +160,10 @@ fn what_would_lose_data_is_refused_and_says_what() {
     assert!(error.contains("1 container (1)") && error.contains("0 other datanodes"), "{error}");
     let error = server.run("admin datanode forget node1").refused(3);
     assert!(error.contains("neither dead nor decommissioned"), "{error}");
-    assert!(error.contains("Nowhere else: 1 container (1), with 1 key:\n  photos/only-here"), "{error}");
+    assert!(
+        error.contains("Nowhere else: 1 container (1), with 1 key:\n  photos/only-here"),
+        "{error}"
+    );
     for service in ["om", "scm"] {
         let error = server.run(&format!("admin {service} remove-peer 1")).refused(3);
         assert!(error.contains("last voter"), "{error}");
@@ -169,7 +186,11 @@ fn what_would_lose_data_is_refused_and_says_what() {
 #[test]
 fn a_missing_cluster_file_is_written_anew_for_the_data_that_is_there() {
     let server = Sole::start();
-    assert!(!server.server.said().contains("clock"), "there are no peers: {}", server.server.said());
+    assert!(
+        !server.server.said().contains("clock"),
+        "there are no peers: {}",
+        server.server.said()
+    );
     std::fs::write(server.dir.path().join("file"), "kept").unwrap();
     server.run("sh bucket create /s3v/photos").good();
     server.run("sh key put /s3v/photos/a file").good();
@@ -178,7 +199,8 @@ fn a_missing_cluster_file_is_written_anew_for_the_data_that_is_there() {
         serde_json::from_str::<serde_json::Value>(&text).unwrap()["id"].clone()
     };
     let before = id(&server.dir.path().join("data"));
-    let server = server.start_again(|data| std::fs::remove_file(data.join("cluster.json")).unwrap());
+    let server =
+        server.start_again(|data| std::fs::remove_file(data.join("cluster.json")).unwrap());
     let data = server.dir.path().join("data");
     assert_eq!(id(&data), before);
     assert_eq!(server.run("sh key cat /s3v/photos/a").good(), "kept");
@@ -187,8 +209,10 @@ fn a_missing_cluster_file_is_written_anew_for_the_data_that_is_there() {
     let other = tempfile::tempdir().unwrap();
     std::fs::rename(data.join("om"), other.path().join("om")).unwrap();
     let address = ["--s3-addr", "127.0.0.1:0", "--admin-addr", "127.0.0.1:0"];
-    let foreign =
-        format!("{{\"id\":\"11111111-1111-1111-1111-111111111111\",\"key\":\"{}\"}}", "00".repeat(32));
+    let foreign = format!(
+        "{{\"id\":\"11111111-1111-1111-1111-111111111111\",\"key\":\"{}\"}}",
+        "00".repeat(32)
+    );
     std::fs::write(other.path().join("cluster.json"), foreign).unwrap();
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
     std::fs::set_permissions(other.path().join("cluster.json"), private).unwrap();
@@ -201,13 +225,17 @@ fn who_is_not_let_in_or_finds_nobody_can_tell_by_the_exit_code() {
     let server = Sole::start();
     let other = server.dir.path().join("other.json");
     let identity = std::fs::read_to_string(server.dir.path().join("data/cluster.json")).unwrap();
-    let id = serde_json::from_str::<serde_json::Value>(&identity).unwrap()["id"].as_str().unwrap().to_owned();
+    let id = serde_json::from_str::<serde_json::Value>(&identity).unwrap()["id"]
+        .as_str()
+        .unwrap()
+        .to_owned();
     let forged = format!("{{\"id\":\"{id}\",\"key\":\"{}\"}}", "00".repeat(32));
     std::fs::write(&other, forged).unwrap();
     let error = server.run(&format!("admin status --cluster-file {}", other.display())).refused(5);
     assert!(error.contains("is the cluster key the same?"), "{error}");
     std::fs::write(&other, identity.replace(&id, "11111111-1111-1111-1111-111111111111")).unwrap();
-    let error = server.run(&format!("sh volume list --cluster-file {}", other.display())).refused(5);
+    let error =
+        server.run(&format!("sh volume list --cluster-file {}", other.display())).refused(5);
     assert!(error.contains("another cluster"), "{error}");
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = server.run(&format!("admin status --admin http://{nobody}")).refused(6);
@@ -217,7 +245,8 @@ fn who_is_not_let_in_or_finds_nobody_can_tell_by_the_exit_code() {
     let address = stopped.local_addr().unwrap();
     let error = server.run(&format!("admin status --admin http://{address}")).refused(6);
     assert!(error.contains(&format!("no answer from http://{address}")), "{error}");
-    let error = Said::of(ferrozone().current_dir(server.dir.path()).args(["admin", "status"])).refused(1);
+    let error =
+        Said::of(ferrozone().current_dir(server.dir.path()).args(["admin", "status"])).refused(1);
     assert!(error.contains("--config node.toml"), "{error}");
     let error = server.run("admin status --admin ftp://x").refused(1);
     assert!(error.contains("http://HOST:PORT"), "{error}");

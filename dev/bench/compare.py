@@ -1,21 +1,24 @@
 #!/usr/bin/env python3
-"""Measures Ferrozone beside nginx (WebDAV PUT) and other object stores on one machine, in one run, and prints a Markdown report.
+"""Measures Ferrozone beside nginx (WebDAV PUT) and other object stores on one machine, in one run,
+and prints a Markdown report.
 
     dev/bench/compare.py                          the whole table, about fifteen minutes
     dev/bench/compare.py --sizes 4KiB --duration 5s
     dev/bench/compare.py --minio PATH --seaweedfs PATH --garage PATH --plot compare.svg
 
-A cell is one operation, object size and number of connections. For each cell the servers are started and stopped in
-turn, each with a fresh directory on the same loop-mounted ext4 volume, so that neither inherits the other's page cache,
-backlog or files. The load comes from `ferrozone bench`. The same run measures the limits of the machine: MD5 and
-SHA-256 on one core, and sequential writes with fdatasync on the volume.
+A cell is one operation, object size and number of connections. For each cell the servers are
+started and stopped in turn, each with a fresh directory on the same loop-mounted ext4 volume, so
+that neither inherits the other's page cache, backlog or files. The load comes from
+`ferrozone bench`. The same run measures the limits of the machine: MD5 and SHA-256 on one core, and
+sequential writes with fdatasync on the volume.
 
-They do not do the same work: nginx never syncs and keeps no checksums, no metadata and no second copy of a name. It
-shows what the machine's network stack and file system allow. The other stores run as they come, so the report says what
-each has made durable when it answers.
+They do not do the same work: nginx never syncs and keeps no checksums, no metadata and no second
+copy of a name. It shows what the machine's network stack and file system allow. The other stores
+run as they come, so the report says what each has made durable when it answers.
 
-Needs Linux, Python 3, a build by `cargo build --profile dist`, and root to mount the volume and to install nginx.
-Without root it prints a warning and uses a plain directory. It stops only processes that it started.
+Needs Linux, Python 3, a build by `cargo build --profile dist`, and root to mount the volume and to
+install nginx. Without root it prints a warning and uses a plain directory. It stops only processes
+that it started.
 """
 
 import argparse
@@ -42,10 +45,11 @@ ROOT = pathlib.Path(__file__).resolve().parents[2]
 MIB = 1 << 20
 GIB = 1 << 30
 
-# Size of the volume. 64 connections can write 256 MiB each, together 16 GiB, before the first object is committed. The
-# rest is for the file system and containers.
+# Size of the volume. 64 connections can write 256 MiB each, together 16 GiB, before the first
+# object is committed. The rest is for the file system and containers.
 VOLUME_BYTES = 19 * GIB
-# Maximum number of bytes that a cell writes, so that they fit on the volume even if nothing is deleted.
+# Maximum number of bytes that a cell writes, so that they fit on the volume even if nothing is
+# deleted.
 CELL_BYTES_MAX = 16 * GIB
 # Maximum total size of a cell's distinct objects. After that, keys are overwritten.
 SPACE_BYTES = GIB
@@ -69,6 +73,7 @@ DURABILITY = {
 # Marks around the part of docs/benchmarks.md that this program writes.
 MARK_BEGIN = "<!-- written by dev/bench/compare.py from here -->"
 MARK_END = "<!-- to here -->"
+
 
 def say(text):
     print(text, file=sys.stderr, flush=True)
@@ -94,7 +99,8 @@ def free_port():
         return probe.getsockname()[1]
 
 
-# --- Where the bytes go ------------------------------------------------------------------------------------------------
+# --- Where the bytes
+# go ------------------------------------------------------------------------------------------------
 
 
 class Volume:
@@ -114,7 +120,9 @@ class Volume:
             self.kind = "loop-mounted ext4"
         except (OSError, subprocess.CalledProcessError) as error:
             detail = getattr(error, "stderr", None) or error
-            say(f"warning: no loop-mounted volume ({str(detail).strip()}); a plain directory is used instead")
+            say(
+                f"warning: no loop-mounted volume ({str(detail).strip()}); a plain directory is used instead"
+            )
             self.kind = "plain directory"
 
     def mount(self):
@@ -136,7 +144,9 @@ class Volume:
         return path
 
     def settle(self):
-        """Writes out dirty pages and frees unused space of the image, so that they do not disturb the next cell."""
+        """Writes out dirty pages and frees unused space of the image, so that they do not disturb
+        the next cell.
+        """
         os.sync()
         if self.mounted:
             subprocess.run(["fstrim", str(self.path)], check=False, capture_output=True)
@@ -151,7 +161,8 @@ class Volume:
             say(f"warning: {self.path} is still mounted")
 
 
-# --- The servers -------------------------------------------------------------------------------------------------------
+# --- The
+# servers -------------------------------------------------------------------------------------------------------
 
 
 class Server:
@@ -170,7 +181,9 @@ class Server:
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             if self.process.poll() is not None:
-                raise RuntimeError(f"{self.name} ended with code {self.process.returncode}:\n{self.tail()}")
+                raise RuntimeError(
+                    f"{self.name} ended with code {self.process.returncode}:\n{self.tail()}"
+                )
             if ready():
                 return
             time.sleep(0.05)
@@ -289,8 +302,19 @@ def start_minio(volume, binary):
     port = free_port()
     command = [str(binary), "server", str(directory), "--address", f"127.0.0.1:{port}"]
     command += ["--console-address", f"127.0.0.1:{free_port()}"]
-    environment = {"MINIO_ROOT_USER": ACCESS_KEY, "MINIO_ROOT_PASSWORD": SECRET_KEY, "MINIO_CI_CD": "on"}
-    return Server("minio", directory, command, port, lambda: answers(f"http://127.0.0.1:{port}/minio/health/cluster"), environment)
+    environment = {
+        "MINIO_ROOT_USER": ACCESS_KEY,
+        "MINIO_ROOT_PASSWORD": SECRET_KEY,
+        "MINIO_CI_CD": "on",
+    }
+    return Server(
+        "minio",
+        directory,
+        command,
+        port,
+        lambda: answers(f"http://127.0.0.1:{port}/minio/health/cluster"),
+        environment,
+    )
 
 
 def start_seaweedfs(volume, binary):
@@ -299,9 +323,24 @@ def start_seaweedfs(volume, binary):
     port, master, volumes, filer = (free_port() % 20000 + 20000 for _ in range(4))
     keys = {"credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]}
     configuration = directory / "s3.json"
-    configuration.write_text(json.dumps({"identities": [{"name": "bench", "actions": ["Admin"], **keys}]}))
-    command = [str(binary), "server", f"-dir={directory}", "-ip=127.0.0.1", "-s3", f"-s3.port={port}", f"-s3.config={configuration}"]
-    command += [f"-master.port={master}", f"-volume.port={volumes}", f"-filer.port={filer}", "-volume.max=100"]
+    configuration.write_text(
+        json.dumps({"identities": [{"name": "bench", "actions": ["Admin"], **keys}]})
+    )
+    command = [
+        str(binary),
+        "server",
+        f"-dir={directory}",
+        "-ip=127.0.0.1",
+        "-s3",
+        f"-s3.port={port}",
+        f"-s3.config={configuration}",
+    ]
+    command += [
+        f"-master.port={master}",
+        f"-volume.port={volumes}",
+        f"-filer.port={filer}",
+        "-volume.max=100",
+    ]
     command += ["-master.volumeSizeLimitMB=1024"]
 
     # It answers before it has room for a bucket's first object.
@@ -329,7 +368,9 @@ def start_garage(volume, binary):
     directory = volume.directory("garage")
     port = free_port()
     configuration = directory / "garage.toml"
-    configuration.write_text(GARAGE_CONF.format(dir=directory, port=port, rpc=free_port(), secret="d" * 64))
+    configuration.write_text(
+        GARAGE_CONF.format(dir=directory, port=port, rpc=free_port(), secret="d" * 64)
+    )
     command = [str(binary), "-c", str(configuration)]
     server = Server("garage", directory, [*command, "server"], port, lambda: listens(port))
 
@@ -356,18 +397,23 @@ def find_nginx():
         # Runlevel 1 (below) keeps the package from starting a service on port 80.
         command = ["apt-get", "install", "-y", "-q", "--no-install-recommends", "nginx-light"]
         for attempt in (command, ["apt-get", "update", "-q"], command):
-            done = subprocess.run(attempt, env={**quiet, "RUNLEVEL": "1"}, capture_output=True, text=True)
+            done = subprocess.run(
+                attempt, env={**quiet, "RUNLEVEL": "1"}, capture_output=True, text=True
+            )
             found = shutil.which("nginx", path="/usr/sbin:/usr/bin:/sbin")
             if found:
                 break
         if found is None:
             say(done.stderr[-1000:])
     if found is None:
-        sys.exit("compare.py: nginx is not installed and could not be; install it, or use --servers ferrozone")
+        sys.exit(
+            "compare.py: nginx is not installed and could not be; install it, or use --servers ferrozone"
+        )
     return pathlib.Path(found)
 
 
-# --- What bounds every server here -------------------------------------------------------------------------------------
+# --- What bounds every server
+# here -------------------------------------------------------------------------------------
 
 
 def digest_rate(name):
@@ -397,27 +443,44 @@ def disk_rate(volume):
     return BASELINE_BYTES / MIB / took
 
 
-# --- Cells -------------------------------------------------------------------------------------------------------------
+# ---
+# Cells -------------------------------------------------------------------------------------------------------------
 
 
 def measure(arguments, server, operation, size, connections):
-    """Runs one cell and returns its row from `ferrozone bench --json`, or a row with an error text."""
+    """Runs one cell and returns its row from `ferrozone bench --json`, or a row with an error
+    text.
+    """
     requests = max(CELL_BYTES_MAX // max(size, 1), connections)
     objects = max(1, min(SPACE_BYTES // max(size, 1), 10_000))
     command = [str(arguments.bench_binary), "bench", operation, "--json", "--sizes", f"{size}B"]
-    command += ["--connections", str(connections), "--objects", str(objects), "--duration", arguments.duration]
+    command += [
+        "--connections",
+        str(connections),
+        "--objects",
+        str(objects),
+        "--duration",
+        arguments.duration,
+    ]
     command += ["--endpoint", f"http://127.0.0.1:{server.port}", "--bucket", "compare"]
     command += ["--payload", arguments.payload, "--server-pid", ",".join(map(str, server.pids()))]
     if operation == "put":
         command += ["--requests", str(requests)]
     if server.name == "nginx":
         command += ["--webdav"]
-    environment = {**os.environ, "AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
+    environment = {
+        **os.environ,
+        "AWS_ACCESS_KEY_ID": ACCESS_KEY,
+        "AWS_SECRET_ACCESS_KEY": SECRET_KEY,
+    }
     done = subprocess.run(command, env=environment, capture_output=True, text=True)
     try:
         row = json.loads(done.stdout)["cells"][0]
     except (ValueError, LookupError):
-        return {"error": (done.stderr or done.stdout).strip()[-500:] or f"bench ended with code {done.returncode}"}
+        return {
+            "error": (done.stderr or done.stdout).strip()[-500:]
+            or f"bench ended with code {done.returncode}"
+        }
     if done.returncode != 0:
         row["error"] = done.stderr.strip()[-500:]
     row["resident_mib"] = server.resident_mib()
@@ -425,7 +488,9 @@ def measure(arguments, server, operation, size, connections):
 
 
 def run_cells(arguments, volume, starters):
-    """Runs all cells, with the servers in turn. Returns {(operation, size, connections): {server: row}}."""
+    """Runs all cells, with the servers in turn. Returns {(operation, size, connections): {server:
+    row}}.
+    """
     results = {}
     turn = 0
     for round_number in range(arguments.rounds):
@@ -435,7 +500,9 @@ def run_cells(arguments, volume, starters):
                     names = list(starters) if turn % 2 == 0 else list(reversed(starters))
                     turn += 1
                     for name in names:
-                        say(f"round {round_number + 1}: {operation} {show_size(size)} x{connections} on {name}")
+                        say(
+                            f"round {round_number + 1}: {operation} {show_size(size)} x{connections} on {name}"
+                        )
                         try:
                             server = starters[name]()
                             try:
@@ -448,8 +515,13 @@ def run_cells(arguments, volume, starters):
                         volume.settle()
                         if "error" in row:
                             say(f"  FAILED: {row['error']}")
-                        results.setdefault((operation, size, connections), {}).setdefault(name, []).append(row)
-    return {cell: {name: middle(rows) for name, rows in by_name.items()} for cell, by_name in results.items()}
+                        results.setdefault((operation, size, connections), {}).setdefault(
+                            name, []
+                        ).append(row)
+    return {
+        cell: {name: middle(rows) for name, rows in by_name.items()}
+        for cell, by_name in results.items()
+    }
 
 
 def middle(rows):
@@ -460,7 +532,8 @@ def middle(rows):
     return sorted(rows, key=lambda row: row["operations_per_s"])[(len(rows) - 1) // 2]
 
 
-# --- The report --------------------------------------------------------------------------------------------------------
+# --- The
+# report --------------------------------------------------------------------------------------------------------
 
 
 def machine_facts(volume):
@@ -487,7 +560,9 @@ def version(command):
 
 
 def commit():
-    done = subprocess.run(["git", "-C", str(ROOT), "rev-parse", "--short", "HEAD"], capture_output=True, text=True)
+    done = subprocess.run(
+        ["git", "-C", str(ROOT), "rev-parse", "--short", "HEAD"], capture_output=True, text=True
+    )
     return done.stdout.strip() or "unknown"
 
 
@@ -496,7 +571,14 @@ def number(value, digits=0):
 
 
 def ratio(row, other, field):
-    if not row or not other or "error" in row or "error" in other or not row.get(field) or not other.get(field):
+    if (
+        not row
+        or not other
+        or "error" in row
+        or "error" in other
+        or not row.get(field)
+        or not other.get(field)
+    ):
         return "-"
     return f"{row[field] / other[field]:.2f}"
 
@@ -520,14 +602,19 @@ def cell_table(results, names):
     others = [name for name in names if name != "ferrozone"]
     if "ferrozone" in names and others:
         head += ["rate to ferrozone", "CPU to ferrozone"]
-    lines = ["| " + " | ".join(head) + " |", "| --- | ---: | ---: | --- |" + " ---: |" * (len(head) - 4)]
+    lines = [
+        "| " + " | ".join(head) + " |",
+        "| --- | ---: | ---: | --- |" + " ---: |" * (len(head) - 4),
+    ]
     for (operation, size, connections), by_name in results.items():
         cell = [operation.upper(), show_size(size), str(connections)]
         for name in names:
             line = [*cell, name, *columns(by_name.get(name))]
             if len(head) > 8:
                 fields = ("operations_per_s", "server_cpu_ms_per_operation")
-                line += [ratio(by_name.get(name), by_name.get("ferrozone"), field) for field in fields]
+                line += [
+                    ratio(by_name.get(name), by_name.get("ferrozone"), field) for field in fields
+                ]
             lines.append("| " + " | ".join(line) + " |")
             # The eye finds the groups by their first line.
             cell = ["", "", ""]
@@ -544,16 +631,26 @@ def plot(results, names):
         column = 0 if operation == "put" else 1
         x, y = 10 + column * (LABEL + LENGTH + 90), heights[column] + GAP
         unit = "mib_per_s" if size >= MIB else "operations_per_s"
-        rates = {name: 0 if "error" in by_name[name] else by_name[name].get(unit) or 0 for name in names if name in by_name}
-        title = f"{operation.upper()} {show_size(size)}, {connections} client{'s' * (connections > 1)}"
+        rates = {
+            name: 0 if "error" in by_name[name] else by_name[name].get(unit) or 0
+            for name in names
+            if name in by_name
+        }
+        title = (
+            f"{operation.upper()} {show_size(size)}, {connections} client{'s' * (connections > 1)}"
+        )
         parts.append(f'<text class="title" x="{x}" y="{y - 8}">{title}</text>')
         for name, rate in rates.items():
             length = max(1, round(LENGTH * rate / (max(rates.values()) or 1)))
-            shown = f"{number(rate)} {'MiB/s' if unit == 'mib_per_s' else '/s'}" if rate else "failed"
+            shown = (
+                f"{number(rate)} {'MiB/s' if unit == 'mib_per_s' else '/s'}" if rate else "failed"
+            )
             label = f"{name}, no sync" if DURABILITY[name].startswith("none") else name
             parts.append(f'<text x="{x}" y="{y + BAR - 5}">{label}</text>')
             kind = "ours" if name == "ferrozone" else "other"
-            parts.append(f'<rect class="{kind}" x="{x + LABEL}" y="{y + 2}" width="{length}" height="{BAR - 4}" rx="2"/>')
+            parts.append(
+                f'<rect class="{kind}" x="{x + LABEL}" y="{y + 2}" width="{length}" height="{BAR - 4}" rx="2"/>'
+            )
             parts.append(f'<text x="{x + LABEL + length + 6}" y="{y + BAR - 5}">{shown}</text>')
             y += BAR
         heights[column] = y
@@ -584,8 +681,20 @@ def aims(results, baselines, payload):
     cpu, rate, flow = "server_cpu_ms_per_operation", "operations_per_s", "mib_per_s"
     big = 256 * MIB
     rows = [
-        ("server CPU per 4 KiB PUT, 64 connections", figure("put", 4096, 64, "ferrozone", cpu), "ms", 0.20, False),
-        ("server CPU per 4 KiB GET, 64 connections", figure("get", 4096, 64, "ferrozone", cpu), "ms", 0.08, False),
+        (
+            "server CPU per 4 KiB PUT, 64 connections",
+            figure("put", 4096, 64, "ferrozone", cpu),
+            "ms",
+            0.20,
+            False,
+        ),
+        (
+            "server CPU per 4 KiB GET, 64 connections",
+            figure("get", 4096, 64, "ferrozone", cpu),
+            "ms",
+            0.08,
+            False,
+        ),
         ("4 KiB PUT, 64 connections", figure("put", 4096, 64, "ferrozone", rate), "/s", 3000, True),
     ]
     for connections in sorted({key[2] for key in results if key[1] == big}):
@@ -603,12 +712,17 @@ def aims(results, baselines, payload):
         met = value >= wanted if at_least else value <= wanted
         shown = f"{value:,.0f}" if value >= 100 else f"{value:.3f}"
         sign = "at least" if at_least else "at most"
-        lines.append(f"| {title} | {sign} {wanted:g}{unit} | {shown}{unit} | {'met' if met else 'MISSED'} |")
+        lines.append(
+            f"| {title} | {sign} {wanted:g}{unit} | {shown}{unit} | {'met' if met else 'MISSED'} |"
+        )
     return lines if len(lines) > 2 else []
 
 
 def report(arguments, volume_facts, versions, baselines, results, names):
-    lines = [f"Measured {datetime.date.today().isoformat()} by `dev/bench/compare.py`, commit {commit()}.", ""]
+    lines = [
+        f"Measured {datetime.date.today().isoformat()} by `dev/bench/compare.py`, commit {commit()}.",
+        "",
+    ]
     lines += [f"- {fact}" for fact in volume_facts]
     lines += [f"- {name}: {versions[name]}; durability: {DURABILITY[name]}" for name in names]
     lines.append(
@@ -630,10 +744,17 @@ def report(arguments, volume_facts, versions, baselines, results, names):
     if table:
         lines += ["", *table]
     peaks = {
-        name: max((row[name].get("resident_mib", 0) for row in results.values() if name in row), default=0)
+        name: max(
+            (row[name].get("resident_mib", 0) for row in results.values() if name in row), default=0
+        )
         for name in names
     }
-    lines += ["", "Peak resident memory: " + ", ".join(f"{name} {peak:,.0f} MiB" for name, peak in peaks.items()) + "."]
+    lines += [
+        "",
+        "Peak resident memory: "
+        + ", ".join(f"{name} {peak:,.0f} MiB" for name, peak in peaks.items())
+        + ".",
+    ]
     errors = [
         f"- {operation} {show_size(size)} x{connections} on {name}: {row['error'].splitlines()[-1]}"
         for (operation, size, connections), by_name in results.items()
@@ -646,7 +767,9 @@ def report(arguments, volume_facts, versions, baselines, results, names):
 
 
 def write_between_marks(path, text):
-    """Writes the report between the marks of the file and keeps the rest. Without marks it replaces the whole file."""
+    """Writes the report between the marks of the file and keeps the rest. Without marks it replaces
+    the whole file.
+    """
     known = path.read_text() if path.exists() else ""
     before, begin, rest = known.partition(MARK_BEGIN)
     _, end, after = rest.partition(MARK_END)
@@ -659,17 +782,27 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--binary", type=pathlib.Path, default=ROOT / "target/dist/ferrozone")
     parser.add_argument("--bench-binary", type=pathlib.Path, help="load generator, if not --binary")
-    parser.add_argument("--servers", default="ferrozone,nginx", help="which to measure, beside the stores named below")
+    parser.add_argument(
+        "--servers",
+        default="ferrozone,nginx",
+        help="which to measure, beside the stores named below",
+    )
     for name in STORES:
-        parser.add_argument(f"--{name}", type=pathlib.Path, metavar="PATH", help="measure this program too")
+        parser.add_argument(
+            f"--{name}", type=pathlib.Path, metavar="PATH", help="measure this program too"
+        )
     parser.add_argument("--plot", type=pathlib.Path, help="write a picture of the rates (SVG) here")
     parser.add_argument("--sizes", default="4KiB,64KiB,1MiB,256MiB")
     parser.add_argument("--connections", default="1,64")
     parser.add_argument("--duration", default="10s")
     parser.add_argument("--rounds", type=int, default=1, help="repeat all cells; the median counts")
     parser.add_argument("--payload", choices=("signed", "unsigned"), default="signed")
-    parser.add_argument("--dir", default="/var/tmp", help="where the volume's image goes; up to 20 GiB")
-    parser.add_argument("--output", type=pathlib.Path, help="write the Markdown here instead of to standard output")
+    parser.add_argument(
+        "--dir", default="/var/tmp", help="where the volume's image goes; up to 20 GiB"
+    )
+    parser.add_argument(
+        "--output", type=pathlib.Path, help="write the Markdown here instead of to standard output"
+    )
     parser.add_argument("--json", type=pathlib.Path, help="write the raw rows here too")
     arguments = parser.parse_args()
     try:
@@ -685,7 +818,9 @@ def main():
     if max(arguments.sizes) * max(arguments.connections) > CELL_BYTES_MAX:
         parser.error("size times connections is more than the volume holds")
     arguments.bench_binary = arguments.bench_binary or arguments.binary
-    for binary in {arguments.bench_binary} | ({arguments.binary} if "ferrozone" in names else set()):
+    for binary in {arguments.bench_binary} | (
+        {arguments.binary} if "ferrozone" in names else set()
+    ):
         if not os.access(binary, os.X_OK):
             sys.exit(f"compare.py: {binary} is absent; run `cargo build --profile dist` first")
 
@@ -706,10 +841,16 @@ def main():
         if binary:
             names.append(name)
             starters[name] = functools.partial(start, volume, binary)
-            versions[name] = version([str(binary), "version" if name == "seaweedfs" else "--version"])
+            versions[name] = version(
+                [str(binary), "version" if name == "seaweedfs" else "--version"]
+            )
 
     say("measuring the machine")
-    baselines = {"md5": digest_rate("md5"), "sha256": digest_rate("sha256"), "disk_before": disk_rate(volume)}
+    baselines = {
+        "md5": digest_rate("md5"),
+        "sha256": digest_rate("sha256"),
+        "disk_before": disk_rate(volume),
+    }
     results = run_cells(arguments, volume, starters)
     baselines["disk_after"] = disk_rate(volume)
 
@@ -722,10 +863,17 @@ def main():
         arguments.plot.write_text(plot(results, names))
     if arguments.json:
         rows = [
-            {"operation": operation, "size_bytes": size, "connections": connections, "servers": by_name}
+            {
+                "operation": operation,
+                "size_bytes": size,
+                "connections": connections,
+                "servers": by_name,
+            }
             for (operation, size, connections), by_name in results.items()
         ]
-        arguments.json.write_text(json.dumps({"baselines": baselines, "cells": rows}, indent=2) + "\n")
+        arguments.json.write_text(
+            json.dumps({"baselines": baselines, "cells": rows}, indent=2) + "\n"
+        )
     failed = any("error" in row for by_name in results.values() for row in by_name.values())
     sys.exit(1 if failed else 0)
 

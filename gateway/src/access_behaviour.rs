@@ -1,5 +1,5 @@
-//! Tests of who may do what, through whole requests, with a real OM. The requests come from the route table, so that no
-//! operation can be without a permission.
+//! Tests of who may do what, through whole requests, with a real OM. The requests come from the
+//! route table, so that no operation can be without a permission.
 
 use std::sync::Arc;
 
@@ -44,9 +44,9 @@ async fn every_operation_is_refused_without_its_permission() {
     let everybody = json!("*");
     let mut refused = 0;
     for (method, uri, actions) in every_permission("/bucket", "/key") {
-        let all_but_one =
-            json!({"Effect": "Allow", "Principal": "*", "NotAction": actions, "Resource": resources()});
-        let denied = json!({"Effect": "Deny", "Principal": "*", "Action": actions, "Resource": resources()});
+        let all_but_one = json!({"Effect": "Allow", "Principal": "*", "NotAction": actions, "Resource": resources()});
+        let denied =
+            json!({"Effect": "Deny", "Principal": "*", "Action": actions, "Resource": resources()});
         let mut elsewhere = allow(&everybody, &actions);
         elsewhere["Condition"] = json!({"IpAddress": {"aws:SourceIp": "192.0.2.1"}});
         let mut to_others = allow(&json!({"AWS": "main-id"}), &actions);
@@ -59,10 +59,14 @@ async fn every_operation_is_refused_without_its_permission() {
             (vec![allow(&everybody, &["s3:*"])], BLOCK_OF_NEW),
         ] {
             set_rules(&om, &rules, block).await;
-            for signing in [Signing::Header, Signing::Presigned, Signing::PresignedV2, Signing::None] {
+            for signing in
+                [Signing::Header, Signing::Presigned, Signing::PresignedV2, Signing::None]
+            {
                 let answer = Call::new(method, &uri).by(ALT).signing(signing).send(&gateway).await;
-                // Nobody but the owner may use the policy. AWS says so to those whom the policy lets in.
-                let expected = if answer.status == 405 && uri.ends_with("?policy") { 405 } else { 403 };
+                // Nobody but the owner may use the policy. AWS says so to those whom the policy
+                // lets in.
+                let expected =
+                    if answer.status == 405 && uri.ends_with("?policy") { 405 } else { 403 };
                 assert_eq!(
                     answer.status,
                     expected,
@@ -114,8 +118,8 @@ async fn the_next_request_on_every_gateway_sees_a_changed_grant() {
     ];
     let block = "/bucket?publicAccessBlock";
     assert_eq!(Call::new("DELETE", block).send(&first).await.verdict(), "204");
-    let writers =
-        "<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership></Rule></OwnershipControls>";
+    let writers = "<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership>\
+                   </Rule></OwnershipControls>";
     let controls = Call::new("PUT", "/bucket?ownershipControls").body(writers.as_bytes());
     assert_eq!(controls.send(&first).await.verdict(), "200");
     let policy = |action: &str| {
@@ -135,7 +139,9 @@ async fn the_next_request_on_every_gateway_sees_a_changed_grant() {
         ] {
             assert_eq!(change.send(changing).await.verdict(), status);
             for gateway in &gateways {
-                for (uri, is_allowed) in [("/bucket/key", may_read), ("/bucket/key?tagging", may_tag)] {
+                for (uri, is_allowed) in
+                    [("/bucket/key", may_read), ("/bucket/key?tagging", may_tag)]
+                {
                     let expected = if is_allowed { "200" } else { "403 AccessDenied" };
                     let answer = Call::new("GET", uri).by(ALT).send(gateway).await;
                     assert_eq!(answer.verdict(), expected, "{uri} after {change:?}");
@@ -157,7 +163,11 @@ async fn a_rule_that_is_not_understood_denies_until_the_owner_replaces_it() {
     ] {
         om.put_document("bucket", kind, b"of a newer version".to_vec()).await;
         for method in ["GET", "DELETE"] {
-            assert_eq!(Call::new(method, "/bucket/key").send(&gateway).await.status, 403, "{kind:?}");
+            assert_eq!(
+                Call::new(method, "/bucket/key").send(&gateway).await.status,
+                403,
+                "{kind:?}"
+            );
         }
         assert_eq!(repair.clone().by(ALT).send(&gateway).await.status, 403, "{kind:?}");
 
@@ -168,8 +178,8 @@ async fn a_rule_that_is_not_understood_denies_until_the_owner_replaces_it() {
 
 /// Makes a bucket whose writers own their objects, with this policy.
 async fn open_bucket(gateway: &Arc<Gateway>, om: &TestOm, statements: &[Value]) {
-    let writers =
-        "<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership></Rule></OwnershipControls>";
+    let writers = "<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership>\
+                   </Rule></OwnershipControls>";
     let controls = Call::new("PUT", "/bucket?ownershipControls").body(writers.as_bytes());
     assert_eq!(controls.send(gateway).await.verdict(), "200");
     set_rules(om, statements, PublicAccessBlock::default()).await;
@@ -183,7 +193,8 @@ async fn only_who_began_an_upload_adds_to_it() {
     let upload = begun.element("UploadId").unwrap();
     let part = format!("/bucket/report?partNumber=1&uploadId={upload}");
     let complete = format!("/bucket/report?uploadId={upload}");
-    let list = b"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>x</ETag></Part></CompleteMultipartUpload>";
+    let list = b"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>x</ETag></Part>\
+                 </CompleteMultipartUpload>";
     for signing in [Signing::Header, Signing::None] {
         for (method, uri, body) in [("PUT", &part, &b"evil"[..]), ("POST", &complete, list)] {
             let call = Call::new(method, uri).by(ALT).signing(signing).body(body);
@@ -192,7 +203,8 @@ async fn only_who_began_an_upload_adds_to_it() {
             assert_eq!(answer.verdict(), "403 AccessDenied", "{method} {signing:?}");
         }
     }
-    let anonymous = Call::new("POST", "/bucket/report?uploads").signing(Signing::None).send(&gateway).await;
+    let anonymous =
+        Call::new("POST", "/bucket/report?uploads").signing(Signing::None).send(&gateway).await;
     assert_eq!(anonymous.verdict(), "403 AccessDenied");
     assert!(anonymous.element("Message").unwrap().contains("authenticate"));
 }
@@ -209,7 +221,10 @@ async fn who_may_write_learns_nothing_of_what_is_stored() {
     for method in ["PUT", "DELETE"] {
         for key in ["key", "missing"] {
             let uri = format!("/bucket/{key}");
-            let call = Call::new(method, &uri).by(ALT).header("content-length", "0").header("if-match", "*");
+            let call = Call::new(method, &uri)
+                .by(ALT)
+                .header("content-length", "0")
+                .header("if-match", "*");
             assert_eq!(call.send(&gateway).await.verdict(), "403 AccessDenied", "{method} {key}");
         }
     }
@@ -218,34 +233,44 @@ async fn who_may_write_learns_nothing_of_what_is_stored() {
 #[tokio::test]
 async fn tags_of_an_object_are_shown_to_those_who_may_read_them() {
     let (gateway, om) = bucket().await;
-    let put = Call::new("PUT", "/bucket/tagged").header("content-length", "0").header("x-amz-tagging", "a=b");
+    let put = Call::new("PUT", "/bucket/tagged")
+        .header("content-length", "0")
+        .header("x-amz-tagging", "a=b");
     assert_eq!(put.send(&gateway).await.verdict(), "200");
-    for (actions, count) in [(&["s3:GetObject"][..], false), (&["s3:GetObject", "s3:GetObjectTagging"], true)]
+    for (actions, count) in
+        [(&["s3:GetObject"][..], false), (&["s3:GetObject", "s3:GetObjectTagging"], true)]
     {
         set_rules(&om, &[allow(&json!("*"), actions)], PublicAccessBlock::default()).await;
         let shown = Call::new("HEAD", "/bucket/tagged").signing(Signing::None).send(&gateway).await;
-        assert_eq!((shown.status.as_u16(), shown.headers.contains_key("x-amz-tagging-count")), (200, count));
+        assert_eq!(
+            (shown.status.as_u16(), shown.headers.contains_key("x-amz-tagging-count")),
+            (200, count)
+        );
     }
 }
 
 #[tokio::test]
 async fn a_copy_needs_permission_for_the_tags_that_it_gets() {
     let (gateway, om) = bucket().await;
-    let put =
-        Call::new("PUT", "/bucket/tagged").header("content-length", "0").header("x-amz-tagging", "team=b");
+    let put = Call::new("PUT", "/bucket/tagged")
+        .header("content-length", "0")
+        .header("x-amz-tagging", "team=b");
     assert_eq!(put.send(&gateway).await.verdict(), "200");
     let read = allow(&json!("*"), &["s3:GetObject", "s3:GetObjectTagging", "s3:PutObject"]);
-    for (team, expected) in [(None, "403 AccessDenied"), (Some("a"), "403 AccessDenied"), (Some("b"), "200")]
+    for (team, expected) in
+        [(None, "403 AccessDenied"), (Some("a"), "403 AccessDenied"), (Some("b"), "200")]
     {
         let mut tagging = allow(&json!("*"), &["s3:PutObjectTagging"]);
         if let Some(team) = team {
             tagging["Condition"] = json!({"StringEquals": {"s3:RequestObjectTag/team": team}});
         }
-        let statements = if team.is_some() { vec![read.clone(), tagging] } else { vec![read.clone()] };
+        let statements =
+            if team.is_some() { vec![read.clone(), tagging] } else { vec![read.clone()] };
         set_rules(&om, &statements, PublicAccessBlock::default()).await;
         for condition in [None, Some(("if-none-match", "*"))] {
             let uri = format!("/bucket/copy-{team:?}-{}", condition.is_some()).replace('"', "");
-            let mut copy = Call::new("PUT", &uri).by(ALT).header("x-amz-copy-source", "bucket/tagged");
+            let mut copy =
+                Call::new("PUT", &uri).by(ALT).header("x-amz-copy-source", "bucket/tagged");
             copy.headers.extend(condition);
             assert_eq!(copy.send(&gateway).await.verdict(), expected, "{uri}");
         }
@@ -257,9 +282,14 @@ async fn write_access_to_a_bucket_allows_no_locks() {
     let (gateway, om) = bucket().await;
     let create = Call::new("PUT", "/locked").header("x-amz-bucket-object-lock-enabled", "true");
     assert_eq!(create.send(&gateway).await.verdict(), "200");
-    om.put_document("locked", &PUBLIC_ACCESS_BLOCK, message_pack::encode(&None::<PublicAccessBlock>)).await;
-    let writers =
-        "<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership></Rule></OwnershipControls>";
+    om.put_document(
+        "locked",
+        &PUBLIC_ACCESS_BLOCK,
+        message_pack::encode(&None::<PublicAccessBlock>),
+    )
+    .await;
+    let writers = "<OwnershipControls><Rule><ObjectOwnership>ObjectWriter</ObjectOwnership>\
+                   </Rule></OwnershipControls>";
     let controls = Call::new("PUT", "/locked?ownershipControls").body(writers.as_bytes());
     assert_eq!(controls.send(&gateway).await.verdict(), "200");
     let open = Call::new("PUT", "/locked?acl").header("x-amz-acl", "public-read-write");
@@ -278,7 +308,8 @@ async fn what_one_object_permits_happens_to_no_other() {
     let info = gateway.present_bucket(&BucketName::new("bucket").unwrap()).await.unwrap();
     let bucket = info.reference(Authority::default());
     let key = KeyName::new("key").unwrap();
-    let look_up = LookupKey { bucket: bucket.clone(), key: key.clone(), layout_from: None, version: None };
+    let look_up =
+        LookupKey { bucket: bucket.clone(), key: key.clone(), layout_from: None, version: None };
     let judged = gateway.session.call(look_up).await.unwrap().info.judged();
     let delete = async |judged| {
         let keys = vec![(key.clone(), WriteCondition::IfUnchanged(judged))];

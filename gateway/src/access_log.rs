@@ -1,9 +1,10 @@
 //! Writes one line of JSON for each request, for operators and their tools.
 //!
-//! * Each day (UTC) has its own files, `access.YYYY-MM-DD.NNNNN.jsonl`. A start of the server begins another one, and so does a
-//!   full one. The oldest files are deleted when there are too many days or bytes.
-//! * A thread of its own writes. If requests come faster than the disk takes lines, some lines are left out, because users must
-//!   not wait for a log. The log then says so.
+//! * Each day (UTC) has its own files, `access.YYYY-MM-DD.NNNNN.jsonl`. A start of the server
+//!   begins another one, and so does a full one. The oldest files are deleted when there are too
+//!   many days or bytes.
+//! * A thread of its own writes. If requests come faster than the disk takes lines, some lines are
+//!   left out, because users must not wait for a log. The log then says so.
 //!
 //! Invariant: a line has what `activity` remembers, so no query, header or body.
 //!
@@ -20,12 +21,15 @@ use platform::disk;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
 use wire::gateway::AnsweredRequest;
 
-/// Maximum number of lines that wait for the disk. A line has 400 bytes, and with a long key up to 2 KiB.
+/// Maximum number of lines that wait for the disk. A line has 400 bytes, and with a long key up to
+/// 2 KiB.
 const LINES_MAX: usize = 10_000;
-/// A file has at most one in this many of all bytes, so that not much is missing when the oldest one is deleted.
+/// A file has at most one in this many of all bytes, so that not much is missing when the oldest
+/// one is deleted.
 const FILE_PART: u64 = 8;
 
-/// The log of requests. Its clones write to the same files. Dropping the last one writes what still waits.
+/// The log of requests. Its clones write to the same files. Dropping the last one writes what still
+/// waits.
 #[derive(Debug, Clone)]
 pub struct AccessLog {
     writer: NonBlocking,
@@ -35,8 +39,9 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    /// Opens the log in a directory. One that does not exist is created for this user alone, because keys can be private. Keeps the
-    /// files of the last `days` days, and at most `bytes_max` bytes.
+    /// Opens the log in a directory. One that does not exist is created for this user alone,
+    /// because keys can be private. Keeps the files of the last `days` days, and at most
+    /// `bytes_max` bytes.
     pub fn open(directory: &Path, days: usize, bytes_max: u64) -> io::Result<Self> {
         disk::make_private(directory)?;
         let files = Files::begin(Kept { directory: directory.to_owned(), days, bytes_max })?;
@@ -44,7 +49,12 @@ impl AccessLog {
             .buffered_lines_limit(LINES_MAX)
             .thread_name("access-log")
             .finish(files);
-        Ok(Self { dropped: writer.error_counter(), writer, told: Arc::default(), _guard: Arc::new(guard) })
+        Ok(Self {
+            dropped: writer.error_counter(),
+            writer,
+            told: Arc::default(),
+            _guard: Arc::new(guard),
+        })
     }
 
     /// Adds a request. Never waits.
@@ -77,15 +87,17 @@ struct Files {
 }
 
 fn today() -> String {
-    let now =
-        i64::try_from(wire::clock::now_ms()).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    let now = i64::try_from(wire::clock::now_ms())
+        .ok()
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     now.unwrap_or(jiff::Timestamp::MAX).strftime("%Y-%m-%d").to_string()
 }
 
 /// Whether this log has written a file of this name. Operators may keep others beside it.
 fn is_ours(name: &str) -> bool {
     let inner = name.strip_prefix("access.").and_then(|name| name.strip_suffix(".jsonl"));
-    let (day, number) = inner.map_or(("", ""), |inner| inner.split_once('.').unwrap_or((inner, "0")));
+    let (day, number) =
+        inner.map_or(("", ""), |inner| inner.split_once('.').unwrap_or((inner, "0")));
     day.parse::<jiff::civil::Date>().is_ok() && number.parse::<u32>().is_ok()
 }
 
@@ -99,10 +111,9 @@ impl Files {
         names.sort_unstable();
         let day = today();
         let begin = format!("access.{day}.");
-        let number = names
-            .iter()
-            .rev()
-            .find_map(|name| name.strip_prefix(&begin)?.strip_suffix(".jsonl")?.parse::<u32>().ok());
+        let number = names.iter().rev().find_map(|name| {
+            name.strip_prefix(&begin)?.strip_suffix(".jsonl")?.parse::<u32>().ok()
+        });
         let mut days = BTreeSet::from([begin.clone()]);
         let mut left = kept.bytes_max - kept.bytes_max / FILE_PART;
         for name in names.iter().rev() {
@@ -182,14 +193,19 @@ mod tests {
         }
         let mut kept_names = names(directory.path());
         assert_eq!(kept_names.remove(0), "access.2001-01-01.incident.jsonl");
-        assert!(kept_names.iter().all(|name| name.starts_with(&today) || name == "other"), "{kept_names:?}");
+        assert!(
+            kept_names.iter().all(|name| name.starts_with(&today) || name == "other"),
+            "{kept_names:?}"
+        );
         let size = |name: &String| fs::metadata(directory.path().join(name)).unwrap().len();
         let all: u64 = kept_names.iter().filter(|name| *name != "other").map(size).sum();
         assert!((600..=800).contains(&all), "{all}");
         // The next start never writes into an earlier file.
         let newest = kept_names[kept_names.len() - 2].clone();
         drop(Files::begin(kept).unwrap());
-        assert!(names(directory.path()).iter().any(|name| *name > newest && name.starts_with(&today)));
+        assert!(
+            names(directory.path()).iter().any(|name| *name > newest && name.starts_with(&today))
+        );
     }
 
     #[test]
@@ -197,7 +213,8 @@ mod tests {
         let parent = tempfile::tempdir().unwrap();
         let (directory, moved) = (parent.path().join("log"), parent.path().join("moved"));
         fs::create_dir(&directory).unwrap();
-        let mut files = Files::begin(Kept { directory: directory.clone(), days: 3, bytes_max: 800 }).unwrap();
+        let mut files =
+            Files::begin(Kept { directory: directory.clone(), days: 3, bytes_max: 800 }).unwrap();
         fs::rename(&directory, &moved).unwrap();
         for _ in 0..5 {
             files.write_all(&[b'y'; 40]).unwrap();
@@ -231,7 +248,8 @@ mod tests {
         };
         (0..100).for_each(|_| log.add(&request));
         drop(log);
-        let file = std::fs::read_dir(directory.path().join("new")).unwrap().next().unwrap().unwrap();
+        let file =
+            std::fs::read_dir(directory.path().join("new")).unwrap().next().unwrap().unwrap();
         assert!(file.file_name().into_string().unwrap().starts_with("access."));
         let text = std::fs::read_to_string(file.path()).unwrap();
         assert_eq!(text.lines().count(), 100);

@@ -1,8 +1,9 @@
-//! A property over the route table: no spelling, place or extra parameter turns a denied effect into an allowed one.
+//! A property over the route table: no spelling, place or extra parameter turns a denied effect
+//! into an allowed one.
 //!
-//! An effect is recognized in the calls that reach OM, so the test shares no parser with the gateway. It first tries every
-//! route without the denial, to find those that can have the effect. Then it denies the effect and tries these routes in every
-//! variation.
+//! An effect is recognized in the calls that reach OM, so the test shares no parser with the
+//! gateway. It first tries every route without the denial, to find those that can have the effect.
+//! Then it denies the effect and tries these routes in every variation.
 
 use std::sync::Arc;
 
@@ -109,8 +110,7 @@ impl Fixture {
 
     /// Allows everything to everybody, except what `denial` says.
     async fn set_policy(&self, denial: Option<&Value>) {
-        let all =
-            json!({"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::*"});
+        let all = json!({"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::*"});
         let policy = json!({"Statement": Vec::from_iter([&all].into_iter().chain(denial))});
         self.om.put_document("bucket", &POLICY, policy.to_string().into_bytes()).await;
 
@@ -130,7 +130,11 @@ impl Fixture {
     }
 
     /// Sends a row's request with these fields, and returns the calls that reached OM.
-    async fn send(&self, (operation, method, uri, selector): &Row, fields: &[Field]) -> Vec<String> {
+    async fn send(
+        &self,
+        (operation, method, uri, selector): &Row,
+        fields: &[Field],
+    ) -> Vec<String> {
         let is_form = *operation == "PostObject";
         let mut uri = uri.replace("uploadId=u", &format!("uploadId={}", self.upload));
         if *method != "PUT" {
@@ -151,18 +155,21 @@ impl Fixture {
                 }
             }
         }
-        let is_missing = |wanted: &&str| !fields.iter().any(|(_, name, _)| name.eq_ignore_ascii_case(wanted));
+        let is_missing =
+            |wanted: &&str| !fields.iter().any(|(_, name, _)| name.eq_ignore_ascii_case(wanted));
         headers.extend(selector.filter(is_missing).map(|name| (name, "bucket/source")));
 
         let form = form + &part("file", "") + "--cut--\r\n";
         let body = match *operation {
             "PostObject" => form.as_str(),
             "DeleteObjects" => {
-                "<Delete><Object><Key>key</Key><VersionId>null</VersionId></Object><Object><Key>other</Key></Object></Delete>"
+                "<Delete><Object><Key>key</Key><VersionId>null</VersionId></Object><Object>\
+                 <Key>other</Key></Object></Delete>"
             }
             "PutObjectRetention" => "<Retention/>",
             "CompleteMultipartUpload" => {
-                "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>x</ETag></Part></CompleteMultipartUpload>"
+                "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>x</ETag></Part>\
+                 </CompleteMultipartUpload>"
             }
             _ => "",
         };
@@ -172,7 +179,9 @@ impl Fixture {
             .body(body.as_bytes())
             .header("content-length", &length);
         let call = match is_form {
-            true => call.signing(Signing::None).header("content-type", "multipart/form-data; boundary=cut"),
+            true => call
+                .signing(Signing::None)
+                .header("content-type", "multipart/form-data; boundary=cut"),
             false => call.by(ALT).header("content-md5", &digest),
         };
 
@@ -183,8 +192,8 @@ impl Fixture {
     }
 }
 
-/// Checks the property for one effect. `sent` causes it in the operations `expected`, `actions` and `condition` deny it, and
-/// `is_effect` recognizes it in a call to OM.
+/// Checks the property for one effect. `sent` causes it in the operations `expected`, `actions` and
+/// `condition` deny it, and `is_effect` recognizes it in a call to OM.
 async fn check(
     sent: &[(&str, &str)],
     (actions, condition): (&str, Value),
@@ -194,8 +203,10 @@ async fn check(
     let denial = json!({
         "Effect": "Deny", "Principal": "*", "Action": actions, "Resource": "arn:aws:s3:::*", "Condition": condition,
     });
-    let plain: Vec<Field> =
-        sent.iter().map(|&(name, value)| (Place::Form, name.to_owned(), value.to_owned())).collect();
+    let plain: Vec<Field> = sent
+        .iter()
+        .map(|&(name, value)| (Place::Form, name.to_owned(), value.to_owned()))
+        .collect();
     let mut fixture = Fixture::new().await;
     fixture.set_policy(None).await;
 
@@ -209,7 +220,8 @@ async fn check(
 
         fixture.set_policy(Some(&denial)).await;
         let places = [Place::Header, Place::Query, Place::Form];
-        for fields in variations(&plain, if row.0 == "PostObject" { &places } else { &places[..2] }) {
+        for fields in variations(&plain, if row.0 == "PostObject" { &places } else { &places[..2] })
+        {
             let calls = fixture.send(&row, &fields).await;
             assert_eq!(
                 calls.iter().find(|call| is_effect(call)),
@@ -269,7 +281,12 @@ async fn a_denied_value_is_denied_in_every_spelling() {
         ("x-amz-storage-class", "STANDARD_IA", "StandardIa", UPLOADS),
         (SSE, "AES256", "holder: Cluster", UPLOADS),
         ("x-amz-website-redirect-location", "/1", "Some(\"/1\")", UPLOADS),
-        ("x-amz-copy-source", "bucket/source", "source_key: KeyName(\"source\")", "CopyObject PutObject"),
+        (
+            "x-amz-copy-source",
+            "bucket/source",
+            "source_key: KeyName(\"source\")",
+            "CopyObject PutObject",
+        ),
         ("max-keys", "777", "max: 777", listings),
     ] {
         let condition = json!({"StringEquals": {format!("s3:{name}"): value}});
@@ -279,8 +296,7 @@ async fn a_denied_value_is_denied_in_every_spelling() {
 
 #[tokio::test]
 async fn a_write_once_policy_lets_nothing_be_overwritten() {
-    let condition =
-        json!({"Null": {"s3:if-none-match": "true"}, "Bool": {"s3:ObjectCreationOperation": "true"}});
+    let condition = json!({"Null": {"s3:if-none-match": "true"}, "Bool": {"s3:ObjectCreationOperation": "true"}});
     let overwrites = |call: &str| {
         is_one_of(call, &["CommitKey", "CopyKey", "CompleteUpload"]) && !call.contains("IfAbsent")
     };
@@ -301,13 +317,17 @@ async fn a_value_without_effect_fulfils_no_condition() {
         is_one_of(call, &["CommitKey", "CopyKey", "CreateUpload", "CommitPart", "CompleteUpload"])
             && !call.contains("holder: ")
     };
-    let writes = "PostObject CopyObject PutObject UploadPartCopy UploadPart CompleteMultipartUpload CreateMultipartUpload";
-    check(&[], ("s3:PutObject", missing("s3:x-amz-server-side-encryption")), is_plain, writes).await;
+    let writes = "PostObject CopyObject PutObject UploadPartCopy UploadPart \
+                  CompleteMultipartUpload CreateMultipartUpload";
+    check(&[], ("s3:PutObject", missing("s3:x-amz-server-side-encryption")), is_plain, writes)
+        .await;
 
     let uploads = |call: &str| is_one_of(call, &["CreateUpload", "CommitKey"]);
     let condition = missing("s3:x-amz-metadata-directive");
-    check(&[], ("s3:PutObject", condition), uploads, "PostObject PutObject CreateMultipartUpload").await;
+    check(&[], ("s3:PutObject", condition), uploads, "PostObject PutObject CreateMultipartUpload")
+        .await;
 
     let deletes = |call: &str| is_one_of(call, &["DeleteKeys"]) && call.contains("\"), None)");
-    check(&[], ("s3:DeleteObject*", missing("s3:if-match")), deletes, "DeleteObject DeleteObjects").await;
+    check(&[], ("s3:DeleteObject*", missing("s3:if-match")), deletes, "DeleteObject DeleteObjects")
+        .await;
 }

@@ -46,7 +46,9 @@ async fn every_operation_in_every_mode_passes_authentication() {
         let (gateway, om) = with_bucket().await;
         om.put_key("bucket", "key").await;
         for payload in payloads {
-            for signing in [Signing::Header, Signing::Presigned, Signing::PresignedV2, Signing::None] {
+            for signing in
+                [Signing::Header, Signing::Presigned, Signing::PresignedV2, Signing::None]
+            {
                 let mut call = Call::new(method, &uri).signing(signing);
                 call.payload = payload;
                 for (access_key, secret) in [(call.access_key, "wrong"), ("NOBODY", "secret")] {
@@ -62,13 +64,17 @@ async fn every_operation_in_every_mode_passes_authentication() {
                     if signing == Signing::Header && payload.is_none() && is_signed {
                         assert_eq!(status, 403, "{method} {uri}");
                     }
-                    // OM may be asked only for keys, and for the buckets that anonymous requests name.
+                    // OM may be asked only for keys, and for the buckets that anonymous requests
+                    // name.
                     let reached: Vec<_> = om
                         .take_calls()
                         .into_iter()
                         .filter(|call| !["GetSigningKey", "SignV2", "GetBucket"].contains(call))
                         .collect();
-                    assert!(reached.is_empty(), "{method} {uri} {signing:?} {payload:?} reached {reached:?}");
+                    assert!(
+                        reached.is_empty(),
+                        "{method} {uri} {signing:?} {payload:?} reached {reached:?}"
+                    );
                     requests += 1;
                 }
             }
@@ -77,9 +83,9 @@ async fn every_operation_in_every_mode_passes_authentication() {
     assert!(requests > 5000, "{requests}");
 }
 
-/// Anybody who has seen a signed request may send it again with additions, and these must have no effect. So
-/// a second host, a second value of a header and a second value of a parameter are refused, for every
-/// operation and every way to sign. No such request reaches OM.
+/// Anybody who has seen a signed request may send it again with additions, and these must have no
+/// effect. So a second host, a second value of a header and a second value of a parameter are
+/// refused, for every operation and every way to sign. No such request reaches OM.
 #[tokio::test]
 async fn nothing_can_be_added_to_a_signed_request() {
     let (gateway, om) = with_bucket().await;
@@ -90,8 +96,9 @@ async fn nothing_can_be_added_to_a_signed_request() {
     let mut requests = 0;
     for (method, uri, _) in every_route("/bucket", "/key") {
         for signing in [Signing::Header, Signing::Presigned, Signing::PresignedV2] {
-            let call =
-                Call::new(method, &uri).signing(signing).header("x-amz-expected-bucket-owner", "main-id");
+            let call = Call::new(method, &uri)
+                .signing(signing)
+                .header("x-amz-expected-bucket-owner", "main-id");
             let signed = call.request();
             let with_uri = |uri: String| {
                 let mut request = signed.clone();
@@ -120,7 +127,10 @@ async fn nothing_can_be_added_to_a_signed_request() {
                 );
                 let reached = om.take_calls();
                 let harmless = ["GetSigningKey", "SignV2"];
-                assert!(reached.iter().all(|call| harmless.contains(call)), "{shown} reached {reached:?}");
+                assert!(
+                    reached.iter().all(|call| harmless.contains(call)),
+                    "{shown} reached {reached:?}"
+                );
                 requests += 1;
             }
         }
@@ -128,8 +138,8 @@ async fn nothing_can_be_added_to_a_signed_request() {
     assert!(requests > 1000, "{requests}");
 }
 
-/// A signature covers the values of a header joined by commas, and sorts parameters with the same name. So
-/// one value must not be split into two lines, and two values must not change places.
+/// A signature covers the values of a header joined by commas, and sorts parameters with the same
+/// name. So one value must not be split into two lines, and two values must not change places.
 #[tokio::test]
 async fn a_signed_value_cannot_be_taken_apart() {
     let (gateway, om) = with_bucket().await;
@@ -151,14 +161,18 @@ async fn headers_in_a_signed_query_count() {
             let gateway = gateway.clone();
             async move { put(uri, b"").signing(signing).send(&gateway).await.verdict() }
         };
-        assert_eq!(put("/bucket/key?x-amz-meta-who=me&x-amz-storage-class=REDUCED_REDUNDANCY").await, "200");
+        assert_eq!(
+            put("/bucket/key?x-amz-meta-who=me&x-amz-storage-class=REDUCED_REDUNDANCY").await,
+            "200"
+        );
         let commit = om.take_commits().pop().unwrap();
         assert_eq!(commit.attributes.user_metadata, [("who".to_owned(), "me".to_owned())]);
         assert_eq!(commit.storage_class, wire::om::StorageClass::ReducedRedundancy);
         assert_eq!(put("/bucket/key?If-None-Match=%2A").await, "412 PreconditionFailed");
         // The JavaScript SDK adds the checksum of an empty body to every URL that it signs.
         assert_eq!(
-            put("/bucket/key?x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32").await,
+            put("/bucket/key?x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32")
+                .await,
             "200"
         );
         om.take_commits();
@@ -169,11 +183,15 @@ async fn headers_in_a_signed_query_count() {
             ("x-amz-mfa=1", "501 NotImplemented"),
         ] {
             let uri = format!("/bucket/key?{refused}");
-            let call = Call::new("PUT", &uri).header("content-length", "5").body(b"bytes").signing(signing);
+            let call = Call::new("PUT", &uri)
+                .header("content-length", "5")
+                .body(b"bytes")
+                .signing(signing);
             assert_eq!(call.send(&gateway).await.verdict(), expected, "{uri}");
         }
         // If the source of a copy is in the query, the empty body must not be stored instead.
-        let copy = Call::new("PUT", "/bucket/copy?x-amz-copy-source=%2Fbucket%2Fabsent").signing(signing);
+        let copy =
+            Call::new("PUT", "/bucket/copy?x-amz-copy-source=%2Fbucket%2Fabsent").signing(signing);
         assert_eq!(copy.send(&gateway).await.verdict(), "404 NoSuchKey");
         assert!(om.take_commits().is_empty());
     }
@@ -185,9 +203,16 @@ async fn anonymous_and_strangers_are_refused() {
     om.put_key("bucket", "key").await;
     for (method, uri, _) in every_route("/bucket", "/key") {
         let answer = Call::new(method, &uri).signing(Signing::None).send(&gateway).await;
-        assert!([400, 403, 412].contains(&answer.status.as_u16()), "{method} {uri}: {}", answer.verdict());
+        assert!(
+            [400, 403, 412].contains(&answer.status.as_u16()),
+            "{method} {uri}: {}",
+            answer.verdict()
+        );
         let answer = Call::new(method, &uri).by(ALT).send(&gateway).await;
-        assert!(!answer.status.is_success() || ["/", "/bucket"].contains(&uri.as_str()), "{method} {uri}");
+        assert!(
+            !answer.status.is_success() || ["/", "/bucket"].contains(&uri.as_str()),
+            "{method} {uri}"
+        );
     }
     for (method, uri, expected) in [
         ("PUT", "/new-bucket", "403 AccessDenied"),
@@ -241,7 +266,10 @@ async fn location_is_kept_and_region_decides_about_repeats() {
     let answer = Call::new("GET", "/plain?location").send(&gateway).await;
     assert_eq!(answer.body.split("\">").nth(1), Some("eu-north-1</LocationConstraint>"));
     let body = b"<CreateBucketConfiguration><Location/></CreateBucketConfiguration>";
-    assert_eq!(Call::new("PUT", "/third").body(body).send(&gateway).await.verdict(), "501 NotImplemented");
+    assert_eq!(
+        Call::new("PUT", "/third").body(body).send(&gateway).await.verdict(),
+        "501 NotImplemented"
+    );
     assert_eq!(
         Call::new("PUT", "/third").body(b"<Other/>").send(&gateway).await.verdict(),
         "400 MalformedXML"
@@ -260,11 +288,19 @@ async fn list_buckets_pages() {
     assert_eq!(all.elements("Name"), ["aaa", "abb", "bcc"]);
     assert_eq!((all.element("ID"), all.element("ContinuationToken")), (Some("main-id"), None));
     let first = Call::new("GET", "/?max-buckets=2").send(&gateway).await;
-    let uri = format!("/?max-buckets=2&continuation-token={}", first.element("ContinuationToken").unwrap());
+    let uri = format!(
+        "/?max-buckets=2&continuation-token={}",
+        first.element("ContinuationToken").unwrap()
+    );
     let second = Call::new("GET", &uri).send(&gateway).await;
     assert_eq!((second.elements("Name"), second.element("ContinuationToken")), (vec!["bcc"], None));
-    assert_eq!(Call::new("GET", "/?prefix=a").send(&gateway).await.elements("Name"), ["aaa", "abb"]);
-    assert!(Call::new("GET", "/?bucket-region=mars").send(&gateway).await.elements("Name").is_empty());
+    assert_eq!(
+        Call::new("GET", "/?prefix=a").send(&gateway).await.elements("Name"),
+        ["aaa", "abb"]
+    );
+    assert!(
+        Call::new("GET", "/?bucket-region=mars").send(&gateway).await.elements("Name").is_empty()
+    );
     for bad in ["/?max-buckets=0", "/?max-buckets=x", "/?continuation-token=%21"] {
         assert_eq!(verdict(&gateway, "GET", bad).await, "400 InvalidArgument", "{bad}");
     }
@@ -305,10 +341,14 @@ async fn listings_page_and_group() {
         (Some("2"), Some("a/1"), None)
     );
     let token = v2.element("NextContinuationToken").unwrap();
-    let uri = format!("/bucket?list-type=2&start-after=zzz&fetch-owner=true&continuation-token={token}");
+    let uri =
+        format!("/bucket?list-type=2&start-after=zzz&fetch-owner=true&continuation-token={token}");
     let next = Call::new("GET", &uri).send(&gateway).await;
     assert_eq!(next.elements("Key"), ["c+d e", "z/9"]);
-    assert_eq!((next.element("ContinuationToken"), next.element("ID")), (Some(token), Some("main-id")));
+    assert_eq!(
+        (next.element("ContinuationToken"), next.element("ID")),
+        (Some(token), Some("main-id"))
+    );
     let v2 = list("/bucket?list-type=2&continuation-token=").await;
     assert_eq!((v2.element("ContinuationToken"), v2.element("KeyCount")), (Some(""), Some("5")));
 
@@ -341,7 +381,8 @@ async fn many_keys_are_deleted_each_for_itself() {
         om.put_key("bucket", &format!("k{n:03}")).await;
         body += &format!("<Object><Key>k{n:03}</Key></Object>");
     }
-    body += "<Object><Key>gone</Key><VersionId>null</VersionId></Object><Object><Key>k</Key><VersionId>7</VersionId></Object>";
+    body += "<Object><Key>gone</Key><VersionId>null</VersionId></Object><Object><Key>k</Key>\
+             <VersionId>7</VersionId></Object>";
     body += "<Object><Key>no</Key><ETag>x</ETag></Object></Delete>";
     let md5 = {
         use base64::Engine;
@@ -422,12 +463,17 @@ async fn a_change_of_one_user_costs_the_others_nothing() {
 
 #[tokio::test]
 async fn a_removed_access_key_is_refused_at_once() {
-    for (method, uri) in [("GET", "/"), ("PUT", "/another"), ("HEAD", "/bucket"), ("GET", "/bucket")] {
+    for (method, uri) in
+        [("GET", "/"), ("PUT", "/another"), ("HEAD", "/bucket"), ("GET", "/bucket")]
+    {
         let (gateway, om) = with_bucket().await;
         assert_eq!(verdict(&gateway, "GET", "/bucket").await, "200");
         om.remove_access_key(MAIN).await;
         let answer = verdict(&gateway, method, uri).await;
-        assert!(["403", "403 InvalidAccessKeyId"].contains(&answer.as_str()), "{method} {uri}: {answer}");
+        assert!(
+            ["403", "403 InvalidAccessKeyId"].contains(&answer.as_str()),
+            "{method} {uri}: {answer}"
+        );
         assert_eq!(Call::new("GET", "/").by(ALT).send(&gateway).await.verdict(), "200");
     }
 }
@@ -463,7 +509,9 @@ async fn a_new_owner_is_not_refused_by_what_a_gateway_remembers() {
 #[tokio::test]
 async fn expected_bucket_owner_is_compared() {
     let (gateway, _) = with_bucket().await;
-    let call = |owner: &'static str| Call::new("GET", "/bucket").header("x-amz-expected-bucket-owner", owner);
+    let call = |owner: &'static str| {
+        Call::new("GET", "/bucket").header("x-amz-expected-bucket-owner", owner)
+    };
     assert_eq!(call("main-id").send(&gateway).await.verdict(), "200");
     assert_eq!(call("alt-id").send(&gateway).await.verdict(), "403 AccessDenied");
     assert_eq!(call("\u{e9}").send(&gateway).await.verdict(), "403 AccessDenied");
@@ -485,8 +533,16 @@ async fn expected_owner_of_a_copys_source_is_compared() {
                 .header("x-amz-expected-bucket-owner", target)
         };
         om.take_calls();
-        assert_eq!(copy("alt-id", "main-id").send(&gateway).await.verdict(), "403 AccessDenied", "{uri}");
-        assert_eq!(copy("main-id", "alt-id").send(&gateway).await.verdict(), "403 AccessDenied", "{uri}");
+        assert_eq!(
+            copy("alt-id", "main-id").send(&gateway).await.verdict(),
+            "403 AccessDenied",
+            "{uri}"
+        );
+        assert_eq!(
+            copy("main-id", "alt-id").send(&gateway).await.verdict(),
+            "403 AccessDenied",
+            "{uri}"
+        );
         let written = ["CopyKey", "CommitKey", "CommitPart"];
         assert!(!om.take_calls().iter().any(|call| written.contains(call)), "{uri}");
         assert_eq!(copy("main-id", "main-id").send(&gateway).await.verdict(), "200", "{uri}");
@@ -494,7 +550,11 @@ async fn expected_owner_of_a_copys_source_is_compared() {
 }
 
 /// Begins an upload and stores an empty part 1. Returns the URI that completes the upload.
-async fn begin_upload(gateway: &Arc<Gateway>, uri: &str, headers: &[(&'static str, &'static str)]) -> String {
+async fn begin_upload(
+    gateway: &Arc<Gateway>,
+    uri: &str,
+    headers: &[(&'static str, &'static str)],
+) -> String {
     let create_uri = format!("{uri}?uploads");
     let mut create = Call::new("POST", &create_uri);
     create.headers.extend(headers);
@@ -509,10 +569,13 @@ async fn begin_upload(gateway: &Arc<Gateway>, uri: &str, headers: &[(&'static st
     format!("{uri}?uploadId={id}")
 }
 
-/// Returns the body that completes an upload of one empty part. `checksum` is an XML element or empty.
+/// Returns the body that completes an upload of one empty part. `checksum` is an XML element or
+/// empty.
 fn complete_body(checksum: &str) -> String {
     format!(
-        "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>d41d8cd98f00b204e9800998ecf8427e</ETag>{checksum}</Part></CompleteMultipartUpload>"
+        "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber>\
+         <ETag>d41d8cd98f00b204e9800998ecf8427e</ETag>{checksum}</Part>\
+         </CompleteMultipartUpload>"
     )
 }
 
@@ -607,7 +670,8 @@ async fn storage_class_chooses_the_replication() {
         (Replication::Three, Some("STANDARD_IA"), Replication::Three),
         (Replication::Three, Some("ONEZONE_IA"), Replication::Three),
     ] {
-        // The gateway's cache is outdated now. It learns of the change from the look-up or from the commit.
+        // The gateway's cache is outdated now. It learns of the change from the look-up or from the
+        // commit.
         om.set_replication("bucket", bucket).await;
         assert_eq!(verdict(&gateway, "HEAD", "/bucket").await, "200");
         let mut call = put("/bucket/key", b"");
@@ -619,7 +683,10 @@ async fn storage_class_chooses_the_replication() {
 
         let shown = class.filter(|class| *class != "STANDARD");
         let head = Call::new("HEAD", "/bucket/key").send(&gateway).await;
-        assert_eq!(head.headers.get("x-amz-storage-class").map(|value| value.to_str().unwrap()), shown);
+        assert_eq!(
+            head.headers.get("x-amz-storage-class").map(|value| value.to_str().unwrap()),
+            shown
+        );
         let list = Call::new("GET", "/bucket?list-type=2").send(&gateway).await;
         assert_eq!(list.element("StorageClass"), Some(class.unwrap_or("STANDARD")));
     }
@@ -628,7 +695,8 @@ async fn storage_class_chooses_the_replication() {
 #[tokio::test]
 async fn witness_is_told_only_where_it_is_configured() {
     for witness in [false, true] {
-        let (gateway, _) = gateway_with(GatewayConfig { witness, ..GatewayConfig::default() }).await;
+        let (gateway, _) =
+            gateway_with(GatewayConfig { witness, ..GatewayConfig::default() }).await;
         assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
         let mut last = 0;
         for (method, uri, status, is_write) in [
@@ -643,7 +711,8 @@ async fn witness_is_told_only_where_it_is_configured() {
             let call = if method == "PUT" { put(uri, b"") } else { Call::new(method, uri) };
             let answer = call.send(&gateway).await;
             assert_eq!(answer.status.as_u16(), status, "{method} {uri}");
-            let shown = answer.headers.get("x-ferrozone-witness").map(|value| value.to_str().unwrap());
+            let shown =
+                answer.headers.get("x-ferrozone-witness").map(|value| value.to_str().unwrap());
             assert_eq!(shown.is_some(), witness, "{method} {uri}");
             // Each write has its own index, and a later read has at least the same one.
             let index = shown.map_or(0, |text| text.parse().unwrap());
@@ -671,7 +740,8 @@ async fn a_configuration_is_kept_answered_and_deleted() {
         Call::new("GET", "/bucket?tagging").by(ALT).send(&gateway).await.verdict(),
         "403 AccessDenied"
     );
-    let wrong = Call::new("PUT", "/bucket?tagging").body(b"<Tagging><TagSet><Tag/></TagSet></Tagging>");
+    let wrong =
+        Call::new("PUT", "/bucket?tagging").body(b"<Tagging><TagSet><Tag/></TagSet></Tagging>");
     assert_eq!(wrong.send(&gateway).await.verdict(), "400 MalformedXML");
     for _ in 0..2 {
         assert_eq!(verdict(&gateway, "DELETE", "/bucket?tagging").await, "204");
@@ -728,7 +798,8 @@ async fn read_until(stream: &mut TcpStream, end: &str) -> String {
     let mut seen = Vec::new();
     let mut buffer = [0; 4096];
     while !String::from_utf8_lossy(&seen).contains(end) {
-        match tokio::time::timeout(Duration::from_secs(20), stream.read(&mut buffer)).await.unwrap() {
+        match tokio::time::timeout(Duration::from_secs(20), stream.read(&mut buffer)).await.unwrap()
+        {
             Ok(0) | Err(_) => break,
             Ok(count) => seen.extend_from_slice(&buffer[..count]),
         }
@@ -740,7 +811,8 @@ async fn read_until(stream: &mut TcpStream, end: &str) -> String {
 async fn refused_expectation_gets_no_100_and_a_close() {
     let (address, shutdown, served) = served().await;
     let mut stream = TcpStream::connect(address).await.unwrap();
-    let request = Call::new("PUT", "/absent?acl").header("expect", "100-continue").body(b"0123456789").wire();
+    let request =
+        Call::new("PUT", "/absent?acl").header("expect", "100-continue").body(b"0123456789").wire();
     let head = &request[..request.len() - 10];
     stream.write_all(head).await.unwrap();
     let answer = read_until(&mut stream, "</Error>").await;
@@ -758,7 +830,8 @@ async fn body_that_would_pass_a_quota_is_refused_before_it_is_read() {
     let (address, shutdown, served) = serve(&gateway).await;
     let mut stream = TcpStream::connect(address).await.unwrap();
     let body = vec![b'x'; 2_000_000];
-    let request = Call::new("PUT", "/bucket/key").header("expect", "100-continue").body(&body).wire();
+    let request =
+        Call::new("PUT", "/bucket/key").header("expect", "100-continue").body(&body).wire();
     stream.write_all(&request[..request.len() - body.len()]).await.unwrap();
     let answer = read_until(&mut stream, "</Error>").await;
     assert!(answer.starts_with("HTTP/1.1 403 ") && answer.contains("QuotaExceeded"), "{answer}");
@@ -830,7 +903,8 @@ async fn a_connection_too_many_is_told_so() {
     let trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
     let config = GatewayConfig { connections_max: 2, trusted_proxies, ..GatewayConfig::default() };
     let (address, shutdown, served) = served_with(config).await;
-    let _kept = [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
+    let _kept =
+        [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
     let mut third = TcpStream::connect(address).await.unwrap();
     let answer = read_until(&mut third, "</Error>").await;
     assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("SlowDown"), "{answer}");
@@ -890,7 +964,8 @@ async fn a_time_is_the_same_in_listings_and_headers() {
     let (gateway, om) = with_bucket().await;
     om.put_key("bucket", "key").await;
     let head = Call::new("HEAD", "/bucket/key").send(&gateway).await;
-    let modified = httpdate::parse_http_date(head.headers["last-modified"].to_str().unwrap()).unwrap();
+    let modified =
+        httpdate::parse_http_date(head.headers["last-modified"].to_str().unwrap()).unwrap();
     let modified_ms = modified.duration_since(std::time::UNIX_EPOCH).unwrap().as_millis() as u64;
     let expected = iso_date(modified_ms);
     assert!(expected.ends_with(".000Z"), "{expected}");
@@ -916,7 +991,8 @@ async fn the_end_of_an_empty_object_is_empty() {
     }
 }
 
-/// As on AWS, system headers are returned byte for byte, and user metadata as RFC 2047 encoded words.
+/// As on AWS, system headers are returned byte for byte, and user metadata as RFC 2047 encoded
+/// words.
 #[tokio::test]
 async fn text_beyond_ascii_comes_back_by_one_rule() {
     let (gateway, _) = with_bucket().await;
@@ -935,13 +1011,15 @@ async fn text_beyond_ascii_comes_back_by_one_rule() {
         assert_eq!(head.headers["content-disposition"].as_bytes(), text.as_bytes());
         assert_eq!(head.headers["x-amz-meta-a"], word);
         let etag = head.headers["etag"].to_str().unwrap();
-        let unchanged = Call::new("GET", "/bucket/key").header("if-none-match", etag).send(&gateway).await;
+        let unchanged =
+            Call::new("GET", "/bucket/key").header("if-none-match", etag).send(&gateway).await;
         assert_eq!(unchanged.status.as_u16(), 304);
         assert_eq!(unchanged.headers["cache-control"].as_bytes(), text.as_bytes());
     }
     let asked = Call::new("GET", "/bucket/key?response-cache-control=%C3%A9").send(&gateway).await;
     assert_eq!(asked.headers["cache-control"].as_bytes(), b"\xe9");
-    let refused = Call::new("GET", "/bucket/key?response-cache-control=%E2%82%AC").send(&gateway).await;
+    let refused =
+        Call::new("GET", "/bucket/key?response-cache-control=%E2%82%AC").send(&gateway).await;
     assert_eq!(refused.verdict(), "400 InvalidArgument");
 }
 
@@ -961,13 +1039,18 @@ async fn buckets_are_in_the_servers_region() {
         let config = GatewayConfig { region: region.to_owned(), ..GatewayConfig::default() };
         let (gateway, om) = gateway_with(config).await;
         let body = format!(
-            "<CreateBucketConfiguration><LocationConstraint>{constraint}</LocationConstraint></CreateBucketConfiguration>"
+            "<CreateBucketConfiguration><LocationConstraint>{constraint}</LocationConstraint>\
+             </CreateBucketConfiguration>"
         );
         let made = Call::new("PUT", "/bucket").body(body.as_bytes()).send(&gateway).await;
         assert_eq!(made.verdict(), verdict, "{constraint} in {region}");
         if verdict == "200" {
             let location = Call::new("GET", "/bucket?location").send(&gateway).await;
-            assert!(location.body.contains(&format!(">{shown}</LocationConstraint>")), "{}", location.body);
+            assert!(
+                location.body.contains(&format!(">{shown}</LocationConstraint>")),
+                "{}",
+                location.body
+            );
             // This bucket was created when every name was accepted.
             om.locate_bucket("bucket", "mars-north-9").await;
             let location = Call::new("GET", "/bucket?location").send(&gateway).await;
@@ -976,8 +1059,8 @@ async fn buckets_are_in_the_servers_region() {
     }
 }
 
-/// The location of a completed object has the scheme, host and style with which the client reached the
-/// server.
+/// The location of a completed object has the scheme, host and style with which the client reached
+/// the server.
 #[tokio::test]
 async fn the_location_of_an_object_is_the_clients_address() {
     for (proxy, forwarded, scheme) in [
@@ -988,14 +1071,16 @@ async fn the_location_of_an_object_is_the_clients_address() {
         ("10.0.0.0/8", &["https"], "http"),
     ] {
         let trusted_proxies = vec![proxy.parse().unwrap()];
-        let (gateway, _) = gateway_with(GatewayConfig { trusted_proxies, ..GatewayConfig::default() }).await;
+        let (gateway, _) =
+            gateway_with(GatewayConfig { trusted_proxies, ..GatewayConfig::default() }).await;
         assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
         let uri = begin_upload(&gateway, "/bucket/a%20b", &[]).await;
         let (address, shutdown, served) = serve(&gateway).await;
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request = Call::new("POST", &uri).body(complete_body("").as_bytes()).wire();
         // Proxies add this header after the client has signed the request.
-        let (line, rest) = request.split_at(request.iter().position(|byte| *byte == b'\n').unwrap() + 1);
+        let (line, rest) =
+            request.split_at(request.iter().position(|byte| *byte == b'\n').unwrap() + 1);
         let added: String =
             forwarded.iter().map(|scheme| format!("X-Forwarded-Proto: {scheme}\r\n")).collect();
         stream.write_all(&[line, added.as_bytes(), rest].concat()).await.unwrap();
@@ -1020,7 +1105,8 @@ async fn a_marker_in_a_common_prefix_passes_over_it() {
         assert_eq!(page.elements("CommonPrefixes"), ["<Prefix>f/c/</Prefix>"], "{query}");
     }
     // ListObjectsV2 has `start-after` instead of a marker, and it does not skip a common prefix.
-    let page = Call::new("GET", "/bucket?list-type=2&prefix=f%2F&delimiter=%2F&start-after=f%2Fa%2F1");
+    let page =
+        Call::new("GET", "/bucket?list-type=2&prefix=f%2F&delimiter=%2F&start-after=f%2Fa%2F1");
     assert_eq!(page.send(&gateway).await.elements("CommonPrefixes").len(), 2);
 }
 
@@ -1042,14 +1128,20 @@ async fn last_pages_of_uploads_and_parts_name_their_end() {
 async fn put_composite(gateway: &Arc<Gateway>, uri: &str) {
     let complete = begin_upload(gateway, uri, &[("x-amz-checksum-algorithm", "CRC32")]).await;
     let body = complete_body(CRC32_OF_NOTHING);
-    assert_eq!(Call::new("POST", &complete).body(body.as_bytes()).send(gateway).await.verdict(), "200");
+    assert_eq!(
+        Call::new("POST", &complete).body(body.as_bytes()).send(gateway).await.verdict(),
+        "200"
+    );
 }
 
 #[tokio::test]
 async fn attributes_show_a_composite_checksum_without_its_count() {
     let (gateway, _) = with_bucket().await;
     put_composite(&gateway, "/bucket/key").await;
-    let head = Call::new("HEAD", "/bucket/key").header("x-amz-checksum-mode", "ENABLED").send(&gateway).await;
+    let head = Call::new("HEAD", "/bucket/key")
+        .header("x-amz-checksum-mode", "ENABLED")
+        .send(&gateway)
+        .await;
     assert_eq!(head.headers["x-amz-checksum-crc32"], "IUTfHA==-1");
     let ask = |marker| {
         Call::new("GET", "/bucket/key?attributes")
@@ -1080,10 +1172,13 @@ async fn a_copy_of_parts_has_a_checksum_of_all_its_bytes() {
         (copied.element("ChecksumCRC32"), copied.element("ChecksumType")),
         (Some("AAAAAA=="), Some("FULL_OBJECT"))
     );
-    let head =
-        Call::new("HEAD", "/bucket/copy").header("x-amz-checksum-mode", "ENABLED").send(&gateway).await;
+    let head = Call::new("HEAD", "/bucket/copy")
+        .header("x-amz-checksum-mode", "ENABLED")
+        .send(&gateway)
+        .await;
     assert_eq!(head.headers["x-amz-checksum-crc32"], "AAAAAA==");
-    let other = copy("/bucket/other").header("x-amz-checksum-algorithm", "CRC64NVME").send(&gateway).await;
+    let other =
+        copy("/bucket/other").header("x-amz-checksum-algorithm", "CRC64NVME").send(&gateway).await;
     assert_eq!(other.element("ChecksumCRC64NVME"), Some("AAAAAAAAAAA="));
     // The parts' checksums are CRC32, so only the copy with that algorithm keeps them.
     for (uri, header) in [("copy", "x-amz-checksum-crc32"), ("other", "x-amz-checksum-crc64nvme")] {
@@ -1091,7 +1186,8 @@ async fn a_copy_of_parts_has_a_checksum_of_all_its_bytes() {
         assert_eq!(part.headers.contains_key(header), uri == "copy", "{uri}");
     }
     // Copying moved no bytes. Changing the metadata of an object in place moves none either.
-    let changed = copy("/bucket/source").header("x-amz-metadata-directive", "REPLACE").send(&gateway).await;
+    let changed =
+        copy("/bucket/source").header("x-amz-metadata-directive", "REPLACE").send(&gateway).await;
     assert_eq!((changed.verdict().as_str(), om.take_commits().len()), ("200", 0));
 }
 
@@ -1175,12 +1271,17 @@ async fn an_unversioned_bucket_knows_one_version_id() {
             [("GET", ""), ("DELETE", ""), ("GET", "attributes&"), ("GET", "tagging&")]
         {
             let uri = format!("/bucket/key?{subresource}versionId={version}");
-            let answer =
-                Call::new(method, &uri).header("x-amz-object-attributes", "ETag").send(&gateway).await;
+            let answer = Call::new(method, &uri)
+                .header("x-amz-object-attributes", "ETag")
+                .send(&gateway)
+                .await;
             assert_eq!(answer.verdict(), "400 InvalidArgument", "{method} {uri}");
         }
         let source = format!("bucket/key?versionId={version}");
-        let copy = Call::new("PUT", "/bucket/copy").header("x-amz-copy-source", &source).send(&gateway).await;
+        let copy = Call::new("PUT", "/bucket/copy")
+            .header("x-amz-copy-source", &source)
+            .send(&gateway)
+            .await;
         assert_eq!(copy.verdict(), "400 InvalidArgument", "{source}");
     }
     assert_eq!(verdict(&gateway, "GET", "/bucket/key?tagging&versionId=null").await, "200");
@@ -1195,8 +1296,15 @@ async fn a_copy_has_no_body() {
     for uri in ["/bucket/key", &part] {
         let copy = Call::new("PUT", uri).header("x-amz-copy-source", "bucket/source");
         om.take_calls();
-        assert_eq!(copy.clone().body(b"body").send(&gateway).await.verdict(), "400 InvalidRequest", "{uri}");
-        assert!(!om.take_calls().iter().any(|call| ["CopyKey", "CommitPart"].contains(call)), "{uri}");
+        assert_eq!(
+            copy.clone().body(b"body").send(&gateway).await.verdict(),
+            "400 InvalidRequest",
+            "{uri}"
+        );
+        assert!(
+            !om.take_calls().iter().any(|call| ["CopyKey", "CommitPart"].contains(call)),
+            "{uri}"
+        );
         assert_eq!(copy.send(&gateway).await.verdict(), "200", "{uri}");
     }
 }
@@ -1220,10 +1328,12 @@ async fn metadata_may_be_many_short_headers() {
 #[tokio::test]
 async fn pages_of_allowed_origins_see_answers_and_errors() {
     let (gateway, _om) = with_bucket().await;
-    let rules = b"<CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod><AllowedOrigin>http://*.example</AllowedOrigin></CORSRule></CORSConfiguration>";
+    let rules = b"<CORSConfiguration><CORSRule><AllowedMethod>GET</AllowedMethod>\
+                  <AllowedOrigin>http://*.example</AllowedOrigin></CORSRule></CORSConfiguration>";
     let ask = async |method: &str, uri: &str, origin: &str| {
-        let call =
-            Call::new(method, uri).header("origin", origin).header("access-control-request-method", "GET");
+        let call = Call::new(method, uri)
+            .header("origin", origin)
+            .header("access-control-request-method", "GET");
         let answer = call.send(&gateway).await;
         let allowed = answer.headers.get("access-control-allow-origin");
         (answer.status.as_u16(), allowed.map(|origin| origin.to_str().unwrap().to_owned()))

@@ -4,14 +4,14 @@
 //!   dispatch --(records)--> the answer's body is sent --(a line each)--> BucketLogs --(deliver)--> an object of the target
 //! ```
 //!
-//! As on AWS, logs are delivered as far as possible: a gateway that dies loses the lines that still wait, and so does a
-//! target that does not permit the delivery any more. Where a log goes is decided when it is delivered, so a change
-//! concerns lines that wait already.
+//! As on AWS, logs are delivered as far as possible: a gateway that dies loses the lines that still
+//! wait, and so does a target that does not permit the delivery any more. Where a log goes is
+//! decided when it is delivered, so a change concerns lines that wait already.
 //!
 //! Invariants:
 //! * A bucket without an access log costs a request one look into the cache of buckets.
-//! * A delivery is not a request of a client, so it is never logged itself. Otherwise a bucket that logs into itself would
-//!   grow forever.
+//! * A delivery is not a request of a client, so it is never logged itself. Otherwise a bucket that
+//!   logs into itself would grow forever.
 //!
 //! Not here: the operators' log of all requests (see `access_log`).
 
@@ -43,8 +43,8 @@ use crate::protocol::response::{Outcome, RequestId, Response, ResponseBody};
 /// Lines that cannot be delivered for so long are dropped.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// Maximum number of logs that are delivered at once. Each owner has a share, because a user's uploads can wait long for memory
-/// that their others hold.
+/// Maximum number of logs that are delivered at once. Each owner has a share, because a user's
+/// uploads can wait long for memory that their others hold.
 const DELIVERIES_MAX: usize = 32;
 
 /// How long lines wait at least after their delivery has failed.
@@ -63,7 +63,8 @@ impl Records {
     }
 }
 
-/// Returns what the access logs tell of a request, which is nothing for most buckets. `operation` returns its name there.
+/// Returns what the access logs tell of a request, which is nothing for most buckets. `operation`
+/// returns its name there.
 pub(crate) fn records(
     context: &RequestContext,
     operation: impl FnOnce() -> String,
@@ -71,9 +72,11 @@ pub(crate) fn records(
 ) -> Records {
     let buckets = &context.gateway.buckets;
     let is_logged = |info: &Arc<BucketInfo>| info.settings.documents.contains(&LOGGING);
-    let target = context.bucket_name.as_ref().and_then(|name| buckets.known(name)).filter(is_logged);
+    let target =
+        context.bucket_name.as_ref().and_then(|name| buckets.known(name)).filter(is_logged);
     let copied = context.arguments.copy_source.as_ref();
-    let copied = copied.and_then(|copied| Some((buckets.known(&copied.bucket).filter(is_logged)?, copied)));
+    let copied =
+        copied.and_then(|copied| Some((buckets.known(&copied.bucket).filter(is_logged)?, copied)));
     if target.is_none() && copied.is_none() {
         return Records::new();
     }
@@ -84,11 +87,17 @@ pub(crate) fn records(
     let mut findings = context.findings.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let reserved = findings.reserved.take();
     let (identity, signature) = findings.form_user.take().unzip();
-    let requester = identity.as_ref().or(context.caller.identity()).map(|user| user.user_id.clone());
-    let scheme = signature.or(context.caller.signature()).map(|signature: Signature| signature.scheme);
+    let requester =
+        identity.as_ref().or(context.caller.identity()).map(|user| user.user_id.clone());
+    let scheme =
+        signature.or(context.caller.signature()).map(|signature: Signature| signature.scheme);
     let header = |name| context.parts.headers.get(name).cloned();
     let uri = context.parts.uri.path_and_query().map_or("/", |path| path.as_str());
-    let key = findings.form_key.as_ref().or(context.target.key.as_ref()).map(|key| key.as_str().to_owned());
+    let key = findings
+        .form_key
+        .as_ref()
+        .or(context.target.key.as_ref())
+        .map(|key| key.as_str().to_owned());
     let of_bucket = |info: &BucketInfo| Record {
         owner: info.owner.id.0.clone(),
         bucket: info.name.as_str().to_owned(),
@@ -146,7 +155,8 @@ pub(crate) fn records(
     records
 }
 
-/// Has the records written down when the answer has been sent. `had_body` says whether the request had a body.
+/// Has the records written down when the answer has been sent. `had_body` says whether the request
+/// had a body.
 pub(crate) fn log(
     gateway: &Arc<Gateway>,
     response: &mut Response,
@@ -157,7 +167,8 @@ pub(crate) fn log(
     let Records { of_request: mut records, of_keys } = records;
     let Some((_, Record { received_ms, .. })) = records.first() else { return };
 
-    // These do not wait for the answer to be sent, or a client that does not read it could hold them back.
+    // These do not wait for the answer to be sent, or a client that does not read it could hold
+    // them back.
     if let Some((bucket, of_keys, reserved)) = of_keys {
         let text = of_keys.into_iter().map(|record| Record { id, ..record }.line()).collect();
         gateway.bucket_logs.add_reserved(&bucket, *received_ms, text, reserved);
@@ -180,7 +191,8 @@ pub(crate) fn log(
     });
 }
 
-/// Delivers logs every few minutes, and large ones at once, until `stop` is cancelled. Then delivers all that wait.
+/// Delivers logs every few minutes, and large ones at once, until `stop` is cancelled. Then
+/// delivers all that wait.
 pub(crate) async fn deliver(gateway: Arc<Gateway>, stop: CancellationToken) {
     let logs = &gateway.bucket_logs;
     let places = Budget::new(DELIVERIES_MAX);
@@ -213,7 +225,8 @@ pub(crate) async fn deliver(gateway: Arc<Gateway>, stop: CancellationToken) {
     while running.next().await.is_some() {}
 }
 
-/// Delivers the lines of one bucket and day. If that fails, they wait for the next time, except for the `is_last` one.
+/// Delivers the lines of one bucket and day. If that fails, they wait for the next time, except for
+/// the `is_last` one.
 async fn deliver_one(
     gateway: &Arc<Gateway>,
     places: &Arc<Budget>,
@@ -247,7 +260,11 @@ async fn deliver_one(
 }
 
 /// Writes the lines as an object, unless the access log was turned off since.
-async fn write(gateway: &Arc<Gateway>, (id, day_ms): LogName, lines: &Lines) -> Result<(), S3Error> {
+async fn write(
+    gateway: &Arc<Gateway>,
+    (id, day_ms): LogName,
+    lines: &Lines,
+) -> Result<(), S3Error> {
     let source = gateway.present_bucket(&lines.bucket).await?;
     if source.id != id {
         return Err(S3Error::no_such_bucket(source.name.as_str()));

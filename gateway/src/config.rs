@@ -19,33 +19,38 @@ pub struct GatewayConfig {
     pub address: Option<HostPort>,
     /// The region of this service. GetBucketLocation, HeadBucket and some errors name it.
     pub region: String,
-    /// Whether to refuse signatures for another region. Off by default, because clients guess regions and
-    /// there is only one here.
+    /// Whether to refuse signatures for another region. Off by default, because clients guess
+    /// regions and there is only one here.
     pub strict_region: bool,
-    /// Whether to accept presigned URLs with Signature Version 2. The aws cli and boto3 still make them in
-    /// us-east-1.
+    /// Whether to accept presigned URLs with Signature Version 2. The aws cli and boto3 still make
+    /// them in us-east-1.
     pub sigv2_presign: bool,
-    /// Whether to accept Signature Version 2 in the `Authorization` header too. It needs `sigv2_presign`.
+    /// Whether to accept Signature Version 2 in the `Authorization` header too. It needs
+    /// `sigv2_presign`.
     pub sigv2_header: bool,
-    /// Whether new buckets have neither ownership controls nor a block of public access, as on AWS before April
-    /// 2023. Nothing is public until somebody shares it, but ACLs count. Older programs expect this.
+    /// Whether new buckets have neither ownership controls nor a block of public access, as on AWS
+    /// before April
+    /// 2023. Nothing is public until somebody shares it, but ACLs count. Older programs expect
+    ///       this.
     pub new_buckets_open: bool,
-    /// The storage classes whose objects have one replica. Those of others have as many as the bucket says.
+    /// The storage classes whose objects have one replica. Those of others have as many as the
+    /// bucket says.
     pub single_replica_classes: Vec<StorageClass>,
-    /// Whether to accept keys of clients (SSE-C) over connections without TLS from other hosts. AWS refuses them, because
-    /// others could read the keys on their way.
+    /// Whether to accept keys of clients (SSE-C) over connections without TLS from other hosts. AWS
+    /// refuses them, because others could read the keys on their way.
     pub customer_keys_without_tls: bool,
     /// The service that has the named encryption keys. None: OM has them.
     pub key_service: Option<Arc<dyn KeyService>>,
-    /// Domains under which `bucket.domain` names a bucket. The default is `localhost`, because resolvers send
-    /// all its subdomains to the loopback address.
+    /// Domains under which `bucket.domain` names a bucket. The default is `localhost`, because
+    /// resolvers send all its subdomains to the loopback address.
     pub domains: Vec<String>,
-    /// Domains under which `bucket.domain` names the website of a bucket. These hosts never reach the S3 API.
+    /// Domains under which `bucket.domain` names the website of a bucket. These hosts never reach
+    /// the S3 API.
     pub website_domains: Vec<String>,
     /// Maximum number of open connections. An idle one costs about 10 KiB.
     pub connections_max: usize,
-    /// Trusted reverse proxies. All users behind a proxy share its address, so the limit of connections for
-    /// each address does not apply to it.
+    /// Trusted reverse proxies. All users behind a proxy share its address, so the limit of
+    /// connections for each address does not apply to it.
     pub trusted_proxies: Vec<Network>,
     /// The limit of wrong signatures, which all ports of the process share.
     pub throttle: Arc<Throttle>,
@@ -55,26 +60,27 @@ pub struct GatewayConfig {
     pub idle_timeout: Duration,
     /// Minimum speed of a request body in bytes per second, averaged over `body_rate_window`.
     pub body_rate_min: u64,
-    /// The period over which the speed of a request body is measured. A client that reads nothing of an
-    /// answer for four times as long is disconnected.
+    /// The period over which the speed of a request body is measured. A client that reads nothing
+    /// of an answer for four times as long is disconnected.
     pub body_rate_window: Duration,
-    /// How long open requests may take to finish at shutdown. Most supervisors kill a process after 30 s, so
-    /// this is less.
+    /// How long open requests may take to finish at shutdown. Most supervisors kill a process after
+    /// 30 s, so this is less.
     pub shutdown_deadline: Duration,
-    /// Maximum size of all uploads in memory together, in bytes. Downloads may use half as much again,
-    /// and so may documents such as XML bodies and listings. Under 64 large uploads the whole process may take 256 MiB.
+    /// Maximum size of all uploads in memory together, in bytes. Downloads may use half as much
+    /// again, and so may documents such as XML bodies and listings. Under 64 large uploads the
+    /// whole process may take 256 MiB.
     pub body_memory_bytes: usize,
     /// Where every request is written down. None: nowhere.
     pub access_log: Option<AccessLog>,
-    /// How often the access logs of buckets are written. Each time each logged bucket gets an object from each gateway, if it
-    /// had requests. Fewer objects are cheaper to keep and to read.
+    /// How often the access logs of buckets are written. Each time each logged bucket gets an
+    /// object from each gateway, if it had requests. Fewer objects are cheaper to keep and to read.
     pub bucket_log_interval: Duration,
-    /// For tests only: adds the header `x-ferrozone-witness` to answers. It holds the OM Raft index at which
-    /// the request took effect, so that a checker can order what clients saw. Off by default, because it
-    /// tells strangers how busy the cluster is.
+    /// For tests only: adds the header `x-ferrozone-witness` to answers. It holds the OM Raft index
+    /// at which the request took effect, so that a checker can order what clients saw. Off by
+    /// default, because it tells strangers how busy the cluster is.
     pub witness: bool,
-    /// Size of hyper's buffer for each connection in bytes. It also limits the request head. In measurements
-    /// 64 KiB was enough to fill the network link.
+    /// Size of hyper's buffer for each connection in bytes. It also limits the request head. In
+    /// measurements 64 KiB was enough to fill the network link.
     pub connection_buffer_bytes: usize,
 }
 
@@ -112,6 +118,10 @@ impl Default for GatewayConfig {
 impl GatewayConfig {
     /// Returns the replication type of new keys with this storage class.
     pub(crate) fn replication_of(&self, class: StorageClass, bucket: &BucketInfo) -> Replication {
-        if self.single_replica_classes.contains(&class) { Replication::One } else { bucket.replication }
+        if self.single_replica_classes.contains(&class) {
+            Replication::One
+        } else {
+            bucket.replication
+        }
     }
 }

@@ -1,10 +1,10 @@
 //! Handles one request from its head to its answer.
 //!
-//! The checks have a fixed order: first the target, because a malformed path names no bucket; then the
-//! signature; then headers that ask for missing features; and last the handler, which makes its own checks
-//! before it reads the body. Errors about the operation itself are reported only after the signature, so that
-//! strangers learn nothing. A client that waits for `100 Continue` gets every such error before it sends the
-//! body, except in a form, whose signature is in the body.
+//! The checks have a fixed order: first the target, because a malformed path names no bucket; then
+//! the signature; then headers that ask for missing features; and last the handler, which makes its
+//! own checks before it reads the body. Errors about the operation itself are reported only after
+//! the signature, so that strangers learn nothing. A client that waits for `100 Continue` gets
+//! every such error before it sends the body, except in a form, whose signature is in the body.
 //!
 //! A request whose host is a website's never becomes an S3 operation (see `website`).
 //!
@@ -49,8 +49,7 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
     let started_ns = wire::clock::steady_ns();
     let method = parts.method.clone();
     let path = parts.uri.clone();
-    let span =
-        tracing::debug_span!("request", request_id = id.as_str(), method = %method, path = path.path());
+    let span = tracing::debug_span!("request", request_id = id.as_str(), method = %method, path = path.path());
     let invitation = body.invitation();
     let received = body.received();
     let mut settled = head::settle_host(&mut parts);
@@ -73,7 +72,9 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
                 // In a box, because requests to S3 would otherwise carry the room that this needs.
                 Box::pin(website::visit(gateway.clone(), parts, body, bucket, id, logs)).await
             }
-            None => handle(gateway.clone(), parts, body, &mut about, &mut records, &mut payer).await,
+            None => {
+                handle(gateway.clone(), parts, body, &mut about, &mut records, &mut payer).await
+            }
         }
     };
     let outcome = work.instrument(span).await;
@@ -114,8 +115,8 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
     if let Some(cross_origin) = cross_origin {
         cross_origin.allow(&mut response).await;
     }
-    // The client waits for `100 Continue`, which it never gets. It may still send its body, so nobody can
-    // tell where its next request would begin.
+    // The client waits for `100 Continue`, which it never gets. It may still send its body, so
+    // nobody can tell where its next request would begin.
     if invitation.is_some_and(|invited| !invited.load(Ordering::Acquire)) {
         response.headers_mut().insert(http::header::CONNECTION, HeaderValue::from_static("close"));
     }
@@ -140,7 +141,8 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
     response
 }
 
-/// Charges for a head with many headers or a long query, which takes much more memory than its text once it is parsed.
+/// Charges for a head with many headers or a long query, which takes much more memory than its text
+/// once it is parsed.
 fn charge_head(gateway: &Gateway, payer: &Payer, parts: &Parts) -> Result<Option<Grant>, S3Error> {
     /// The bytes that a header takes in the maps of a request, without its value.
     const HEADER_BYTES: usize = 256;
@@ -153,7 +155,8 @@ fn charge_head(gateway: &Gateway, payer: &Payer, parts: &Parts) -> Result<Option
     grant.map(Some).ok_or_else(|| S3Error::slow_down("too many large requests are open"))
 }
 
-/// Charges for a large answer until the client has read it. This cannot wait, because the answer is in memory already.
+/// Charges for a large answer until the client has read it. This cannot wait, because the answer is
+/// in memory already.
 fn charge_answer(gateway: &Gateway, payer: &Payer, response: &mut Response) -> Result<(), S3Error> {
     let held = response.extensions_mut().remove::<Arc<Grant>>();
     if let ResponseBody::Whole(bytes) = response.body_mut()
@@ -165,13 +168,14 @@ fn charge_answer(gateway: &Gateway, payer: &Payer, response: &mut Response) -> R
             Some(grant) => Some(guarded(std::mem::take(bytes), grant)),
             None => gateway.document_memory.try_charge(payer, std::mem::take(bytes)),
         };
-        *bytes = charged.ok_or_else(|| S3Error::slow_down("too many answers have not been read yet"))?;
+        *bytes =
+            charged.ok_or_else(|| S3Error::slow_down("too many answers have not been read yet"))?;
     }
     Ok(())
 }
 
-/// Whether this is a SlowDown and another one was logged in this second. Anybody can cause thousands of them, which
-/// must not fill the log's disk.
+/// Whether this is a SlowDown and another one was logged in this second. Anybody can cause
+/// thousands of them, which must not fill the log's disk.
 fn is_repeated_slow_down(gateway: &Gateway, refusal: &S3Error) -> bool {
     let now_s = wire::clock::steady_ns() / 1_000_000_000;
     refusal.code == "SlowDown" && gateway.slow_down_logged_s.swap(now_s, Ordering::Relaxed) == now_s
@@ -185,8 +189,9 @@ fn remember(gateway: &Gateway, answered: Answered) {
     gateway.memory.add(answered);
 }
 
-/// An operation whose request has no answer yet. If the client goes away before, the logs get the request when this is
-/// dropped. Otherwise anybody could hide a write from them by not waiting for the answer.
+/// An operation whose request has no answer yet. If the client goes away before, the logs get the
+/// request when this is dropped. Otherwise anybody could hide a write from them by not waiting for
+/// the answer.
 struct Unanswered<'a> {
     context: &'a Arc<RequestContext>,
     route: &'static Route,
@@ -205,8 +210,11 @@ impl Drop for Unanswered<'_> {
         let (id, bytes_in) = (gateway.request_id(), self.received.load(Ordering::Relaxed));
         // HTTP has no status for this, so the logs get that of nginx.
         let status = StatusCode::from_u16(499).expect("it has three digits");
-        let records =
-            bucket_log::records(self.context, || self.route.log_name(), &Ok(response::empty(status)));
+        let records = bucket_log::records(
+            self.context,
+            || self.route.log_name(),
+            &Ok(response::empty(status)),
+        );
         let mut unsent = response::empty(status);
         bucket_log::log(gateway, &mut unsent, records, id, (self.started_ns, bytes_in > 0));
         let answered = Answered {
@@ -250,7 +258,8 @@ async fn handle(
         (Some(_), None) => Scope::Bucket,
         (Some(_), Some(_)) => Scope::Object,
     };
-    // Find the operation first, but report errors about it only after the signature has been verified.
+    // Find the operation first, but report errors about it only after the signature has been
+    // verified.
     let merged = head::with_query_headers(&parts.headers, &query);
     let found = merged.and_then(|merged_headers| {
         let headers = merged_headers.as_ref().unwrap_or(&parts.headers);
@@ -258,7 +267,10 @@ async fn handle(
     });
     let caller = match &found {
         Ok((route, _)) if route.is_before_authentication => Caller::Anonymous(Payload::Unsigned),
-        _ => authenticate(&gateway, connection.sender, Signed::Head(&parts, &target), received_ms).await?,
+        _ => {
+            authenticate(&gateway, connection.sender, Signed::Head(&parts, &target), received_ms)
+                .await?
+        }
     };
     let payer = payer.insert(connection.charge(&caller, parts.uri.path())?);
     let _head_memory = charge_head(&gateway, payer, &parts)?;
@@ -312,8 +324,8 @@ async fn handle(
     }
 }
 
-/// Whether a request is one of MinIO's health checks, which its clients and many compose files make without signing them. OM has
-/// just said that there is no bucket `minio`, so it works.
+/// Whether a request is one of MinIO's health checks, which its clients and many compose files make
+/// without signing them. OM has just said that there is no bucket `minio`, so it works.
 fn is_health_check(context: &RequestContext) -> bool {
     let checks = ["/minio/health/live", "/minio/health/ready", "/minio/health/cluster"];
     let is_about_minio = context.bucket_text() == "minio";
@@ -331,7 +343,8 @@ async fn perform(route: &Route, context: &Arc<RequestContext>, body: Source) -> 
     }
     headers::refuse_unbuilt(context.headers())?;
     headers::refuse_undecodable(context.headers(), context.caller.payload().is_chunked())?;
-    let outcome = (route.handler)(context, body).await.map_err(|refusal| with_subject(refusal, context));
+    let outcome =
+        (route.handler)(context, body).await.map_err(|refusal| with_subject(refusal, context));
     let outcome = with_witness(outcome, context);
     if route.scope == Scope::Bucket {
         return with_region(outcome, context);
@@ -339,8 +352,8 @@ async fn perform(route: &Route, context: &Arc<RequestContext>, body: Source) -> 
     outcome
 }
 
-/// Adds the witness header for tests, if it is configured. Errors have it too, if OM's answer contained an
-/// index.
+/// Adds the witness header for tests, if it is configured. Errors have it too, if OM's answer
+/// contained an index.
 fn with_witness(outcome: Outcome, context: &RequestContext) -> Outcome {
     const HEADER: &str = "x-ferrozone-witness";
     const VERSION_HEADER: &str = "x-ferrozone-version";
@@ -375,8 +388,8 @@ fn with_region(outcome: Outcome, context: &RequestContext) -> Outcome {
     }
 }
 
-/// Adds the name of the bucket, key or upload to an error from OM, because OM does not repeat the names in
-/// its answer.
+/// Adds the name of the bucket, key or upload to an error from OM, because OM does not repeat the
+/// names in its answer.
 fn with_subject(refusal: S3Error, context: &RequestContext) -> S3Error {
     let (name, value) = match refusal.code {
         "NoSuchBucket" => ("BucketName", context.target.bucket.clone()),
@@ -387,7 +400,9 @@ fn with_subject(refusal: S3Error, context: &RequestContext) -> S3Error {
         _ => return refusal,
     };
     match value {
-        Some(value) if !refusal.details.iter().any(|(known, _)| *known == name) => refusal.with(name, value),
+        Some(value) if !refusal.details.iter().any(|(known, _)| *known == name) => {
+            refusal.with(name, value)
+        }
         _ => refusal,
     }
 }

@@ -1,4 +1,5 @@
-//! The services that seal and open data keys. OM has a built-in one, and another one can have the named keys.
+//! The services that seal and open data keys. OM has a built-in one, and another one can have the
+//! named keys.
 //!
 //! Not here: keys that clients send (`object::encryption`).
 
@@ -16,7 +17,8 @@ use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKey, OpenDataKey, SealDataKey};
 ///
 /// # Errors
 ///
-/// A rejection if the client can do something about it. An internal failure if only an operator can.
+/// A rejection if the client can do something about it. An internal failure if only an operator
+/// can.
 pub trait KeyService: fmt::Debug + Send + Sync {
     /// Seals a data key.
     async fn seal(&self, key: &str, data_key: &DataKey) -> Result<ByteBuf, CallError>;
@@ -28,7 +30,8 @@ pub trait KeyService: fmt::Debug + Send + Sync {
     fn has_sealed(&self, sealed: &[u8]) -> bool;
 }
 
-/// All encryption keys: that of the cluster with OM, and those with names there or in another service.
+/// All encryption keys: that of the cluster with OM, and those with names there or in another
+/// service.
 pub(crate) struct EncryptionKeys {
     pub(crate) om: Arc<Session>,
     pub(crate) named: Option<Arc<dyn KeyService>>,
@@ -38,7 +41,9 @@ impl EncryptionKeys {
     pub(crate) async fn seal(&self, key: &str, data_key: &DataKey) -> Result<ByteBuf, CallError> {
         match &self.named {
             Some(service) if key != CLUSTER_ENCRYPTION_KEY => service.seal(key, data_key).await,
-            _ => self.om.call(SealDataKey { key: key.to_owned(), data_key: data_key.clone() }).await,
+            _ => {
+                self.om.call(SealDataKey { key: key.to_owned(), data_key: data_key.clone() }).await
+            }
         }
     }
 

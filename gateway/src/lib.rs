@@ -17,12 +17,12 @@
 //! A folder imports only from the folders below it. `cargo xtask tidy` rejects import cycles.
 //!
 //! Invariants:
-//! * Every request passes `authenticate`, except for the operations that the table marks. Every use of a
-//!   bucket passes `auth::authorize`.
-//! * A request for an S3 feature that is not implemented is answered with 501 and the feature's name. Nothing
-//!   is stored.
-//! * A body is read only after every check that does not need it, because the first read makes hyper send
-//!   `100 Continue`.
+//! * Every request passes `authenticate`, except for the operations that the table marks. Every use
+//!   of a bucket passes `auth::authorize`.
+//! * A request for an S3 feature that is not implemented is answered with 501 and the feature's
+//!   name. Nothing is stored.
+//! * A body is read only after every check that does not need it, because the first read makes
+//!   hyper send `100 Continue`.
 //! * A commit runs in its own task, so a client that disconnects cannot interrupt it.
 //!
 //! Not here: signatures and permission (auth), blocks (client), what a commit means (meta).

@@ -27,7 +27,10 @@ pub fn describe() {
         "Seconds from a request's head to the head of its answer, by operation."
     );
     metrics::describe_gauge!(CONNECTIONS, "Connections open now.");
-    metrics::describe_counter!(CONNECTIONS_REFUSED, "Connections refused because too many were open.");
+    metrics::describe_counter!(
+        CONNECTIONS_REFUSED,
+        "Connections refused because too many were open."
+    );
     metrics::describe_counter!(HANDSHAKES_FAILED, "TLS handshakes that failed or took too long.");
     metrics::describe_counter!(
         BUCKET_LOG_LINES_LOST,
@@ -35,8 +38,8 @@ pub fn describe() {
     );
 }
 
-/// The metrics of requests by operation and class of status. Keeps them, because finding one by its labels takes longer than
-/// counting.
+/// The metrics of requests by operation and class of status. Keeps them, because finding one by its
+/// labels takes longer than counting.
 #[derive(Default)]
 pub(crate) struct RequestMetrics(RwLock<BTreeMap<Labels, (Counter, Histogram)>>);
 

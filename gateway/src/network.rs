@@ -14,7 +14,9 @@ impl Network {
     /// Whether `address` belongs to this network.
     pub fn contains(&self, address: IpAddr) -> bool {
         let (differing, width) = match (self.address, address.to_canonical()) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => (u128::from(own.to_bits() ^ other.to_bits()), 32),
+            (IpAddr::V4(own), IpAddr::V4(other)) => {
+                (u128::from(own.to_bits() ^ other.to_bits()), 32)
+            }
             (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits() ^ other.to_bits(), 128),
             _ => return false,
         };
@@ -52,8 +54,11 @@ mod tests {
         assert!(contains("10.0.0.0/8", "10.9.8.7") && !contains("10.0.0.0/8", "11.0.0.0"));
         assert!(contains("0.0.0.0/0", "1.2.3.4") && contains("::/0", "2001:db8::1"));
         assert!(contains("10.0.0.0/8", "::ffff:10.1.1.1"), "as a listener on IPv6 sees it");
-        assert!(contains("2001:db8::/32", "2001:db8:1::9") && !contains("2001:db8::/32", "10.0.0.1"));
-        for wrong in ["", "10.0.0", "10.0.0.0/33", "10.0.0.0/", "::/129", "proxy.example.org", "10.0.0.0/-1"]
+        assert!(
+            contains("2001:db8::/32", "2001:db8:1::9") && !contains("2001:db8::/32", "10.0.0.1")
+        );
+        for wrong in
+            ["", "10.0.0", "10.0.0.0/33", "10.0.0.0/", "::/129", "proxy.example.org", "10.0.0.0/-1"]
         {
             assert!(wrong.parse::<Network>().is_err(), "{wrong}");
         }

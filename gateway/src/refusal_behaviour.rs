@@ -1,4 +1,5 @@
-//! Tests of what operators learn about refused requests, and about what a user may do, with a real OM.
+//! Tests of what operators learn about refused requests, and about what a user may do, with a real
+//! OM.
 
 use std::sync::Arc;
 
@@ -46,24 +47,33 @@ async fn a_refusal_is_explained_to_operators_alone() {
     for (call, expected) in [
         (
             get("/bucket/secret/a"),
-            "statement 2 (\"Secrets\") of the bucket policy denies s3:GetObject on bucket/secret/a to alt",
+            "statement 2 (\"Secrets\") of the bucket policy denies s3:GetObject on \
+             bucket/secret/a to alt",
         ),
         (get("/bucket?acl"), "no rule allows s3:GetBucketAcl on bucket to alt"),
         (get("/bucket/absent"), "there is no bucket/absent, and alt may not list the bucket"),
         (
             get("/bucket/key").header(owner.0, owner.1),
-            "bucket belongs to main-id, and the request allows only somebody (x-amz-expected-bucket-owner)",
+            "bucket belongs to main-id, and the request allows only somebody \
+             (x-amz-expected-bucket-owner)",
         ),
         (
             get("/bucket/key").signing(Signing::None),
             "no rule allows s3:GetObject on bucket/key to anonymous requests",
         ),
-        (get("/").signing(Signing::None), "no rule allows s3:ListAllMyBuckets to anonymous requests"),
+        (
+            get("/").signing(Signing::None),
+            "no rule allows s3:ListAllMyBuckets to anonymous requests",
+        ),
     ] {
         let answer = call.send(&gateway).await;
         assert_eq!(answer.verdict(), "403 AccessDenied", "{expected}");
         assert_eq!(answer.element("Message"), Some("Access Denied"));
-        assert!(!answer.body.contains("Secrets") && !answer.body.contains("main-id"), "{}", answer.body);
+        assert!(
+            !answer.body.contains("Secrets") && !answer.body.contains("main-id"),
+            "{}",
+            answer.body
+        );
         let refusal = explain(&gateway, &answer).unwrap();
         assert_eq!(refusal.why, expected);
         let user = (call.signing != Signing::None).then_some("alt");
@@ -80,7 +90,8 @@ async fn a_refusal_is_explained_to_operators_alone() {
 #[tokio::test]
 async fn a_refused_object_of_a_list_is_explained() {
     let (gateway, _om) = bucket().await;
-    let body = b"<Delete><Object><Key>key</Key></Object><Object><Key>secret/a</Key></Object></Delete>";
+    let body =
+        b"<Delete><Object><Key>key</Key></Object><Object><Key>secret/a</Key></Object></Delete>";
     let call = Call::new("POST", "/bucket?delete").by(ALT).body(body);
     let digest = base64::engine::general_purpose::STANDARD.encode(Md5::digest(body));
     let answer = call.header("content-md5", &digest).send(&gateway).await;
@@ -97,8 +108,10 @@ async fn a_refused_object_of_a_list_is_explained() {
 async fn operators_see_each_request_without_its_signature() {
     let (gateway, _om) = bucket().await;
     let tagging = b"<Tagging><TagSet/></Tagging>";
-    let forged =
-        Call { secret: "wrong".to_owned(), ..Call::new("GET", "/bucket/a%20b").signing(Signing::Presigned) };
+    let forged = Call {
+        secret: "wrong".to_owned(),
+        ..Call::new("GET", "/bucket/a%20b").signing(Signing::Presigned)
+    };
     for (call, operation, key, status, error, user, bytes_in) in [
         (
             Call::new("PUT", "/bucket/key?tagging").body(tagging),
@@ -135,7 +148,10 @@ async fn operators_see_each_request_without_its_signature() {
         assert_eq!(answer.headers["x-amz-request-id"], seen.request_id.as_str());
         let named = (seen.operation.as_deref(), seen.bucket.as_deref(), seen.key.as_deref());
         assert_eq!(named, (operation, Some("bucket"), Some(key)));
-        assert_eq!((seen.status, seen.error.as_deref(), seen.user.as_deref()), (status, error, user));
+        assert_eq!(
+            (seen.status, seen.error.as_deref(), seen.user.as_deref()),
+            (status, error, user)
+        );
         assert_eq!((seen.bytes_in, seen.bytes_out), (bytes_in, answer.body.len() as u64));
         assert_eq!(seen.why.is_some(), status == 403);
         let text = format!("{seen:?}").to_lowercase();
@@ -159,7 +175,8 @@ fn question(user: &str, action: &str, key: &str) -> CheckAccess {
 #[tokio::test]
 async fn operators_ask_what_a_user_may_do() {
     let (gateway, om) = bucket().await;
-    let tagging = b"<Tagging><TagSet><Tag><Key>state</Key><Value>draft</Value></Tag></TagSet></Tagging>";
+    let tagging =
+        b"<Tagging><TagSet><Tag><Key>state</Key><Value>draft</Value></Tag></TagSet></Tagging>";
     om.put_key("bucket", "draft").await;
     let tagged = Call::new("PUT", "/bucket/draft?tagging").body(tagging).send(&gateway).await;
     assert_eq!(tagged.verdict(), "200");
@@ -182,7 +199,13 @@ async fn operators_ask_what_a_user_may_do() {
         ("alt", "s3:GetObject", "draft", false, "statement 3 "),
         ("alt", "s3:GetObject", "absent", true, "; there is no such object now"),
         ("main", "s3:GetBucketPolicy", "", true, "main owns the bucket"),
-        ("", "s3:GetObject", "key", false, "no rule allows s3:GetObject on bucket/key to anonymous requests"),
+        (
+            "",
+            "s3:GetObject",
+            "key",
+            false,
+            "no rule allows s3:GetObject on bucket/key to anonymous requests",
+        ),
         ("", "s3:ListBucket", "public/", false, "no rule allows"),
         ("alt", "s3:AbortMultipartUpload", "a", false, "whoever began an upload"),
     ] {
@@ -190,7 +213,10 @@ async fn operators_ask_what_a_user_may_do() {
         assert_eq!(decision.is_allowed, is_allowed, "{user} {action} {key}: {}", decision.why);
         assert!(decision.why.contains(why), "{}", decision.why);
     }
-    let from = CheckAccess { address: "192.0.2.7".parse().ok(), ..question("", "s3:ListBucket", "public/") };
+    let from = CheckAccess {
+        address: "192.0.2.7".parse().ok(),
+        ..question("", "s3:ListBucket", "public/")
+    };
     assert!(gateway.check_access(&from).await.unwrap().is_allowed);
     let service = CheckAccess { bucket: None, ..question("alt", "s3:ListAllMyBuckets", "") };
     assert!(gateway.check_access(&service).await.unwrap().is_allowed);
@@ -206,7 +232,10 @@ async fn senseless_questions_are_refused() {
         (question("alt", "s3:GetObject", ""), "about a bucket and a key"),
         (question("alt", "s3:GetBucketAcl", "key"), "about a bucket and no key"),
         (question("alt", "s3:CreateBucket", ""), "about no bucket"),
-        (CheckAccess { headers: header("a b"), ..question("alt", "s3:GetObject", "key") }, "is no header"),
+        (
+            CheckAccess { headers: header("a b"), ..question("alt", "s3:GetObject", "key") },
+            "is no header",
+        ),
         (
             CheckAccess {
                 headers: header("x-amz-object-lock-mode"),
@@ -215,7 +244,10 @@ async fn senseless_questions_are_refused() {
             "wormMode",
         ),
         (
-            CheckAccess { bucket: BucketName::new("absent").ok(), ..question("alt", "s3:GetObject", "key") },
+            CheckAccess {
+                bucket: BucketName::new("absent").ok(),
+                ..question("alt", "s3:GetObject", "key")
+            },
             "the bucket does not exist",
         ),
     ] {

@@ -1,11 +1,12 @@
-//! The table of all S3 operations: how to recognize each, which permissions it needs, which arguments it has,
-//! and which function handles it.
+//! The table of all S3 operations: how to recognize each, which permissions it needs, which
+//! arguments it has, and which function handles it.
 //!
-//! A request's *sub-resource* is the query parameter that selects something other than the plain bucket or
-//! object. All of S3's sub-resources are listed here, so that one that is not implemented answers 501 with
-//! its operation's name. In a write, an unknown parameter without a value counts as a sub-resource and answers
-//! 501 too. Otherwise `PUT /bucket?new-feature` would be taken for CreateBucket. Other unknown parameters, such as
-//! `x-id=PutObject` or the cache buster in `GET /bucket/key?1700000000`, are ignored, as in S3.
+//! A request's *sub-resource* is the query parameter that selects something other than the plain
+//! bucket or object. All of S3's sub-resources are listed here, so that one that is not implemented
+//! answers 501 with its operation's name. In a write, an unknown parameter without a value counts
+//! as a sub-resource and answers 501 too. Otherwise `PUT /bucket?new-feature` would be taken for
+//! CreateBucket. Other unknown parameters, such as `x-id=PutObject` or the cache buster in
+//! `GET /bucket/key?1700000000`, are ignored, as in S3.
 //!
 //! To add an operation, write its handler and one row.
 //!
@@ -29,7 +30,8 @@ use crate::bucket::config::encryption::ENCRYPTION;
 use crate::bucket::config::tagging::TAGGING;
 use crate::bucket::config::website::WEBSITE;
 use crate::bucket::config::{
-    self, cors, lifecycle, logging, object_lock, ownership_controls, policy, public_access_block, versioning,
+    self, cors, lifecycle, logging, object_lock, ownership_controls, policy, public_access_block,
+    versioning,
 };
 use crate::bucket::{acl, basics, list_buckets, list_objects, list_uploads, list_versions};
 use crate::object::{copy, delete, get, list_parts, parts, post, put, settings, uploads};
@@ -73,8 +75,10 @@ impl When {
     }
 }
 
-type Handler =
-    for<'a> fn(&'a Arc<RequestContext>, Source) -> Pin<Box<dyn Future<Output = Outcome> + Send + 'a>>;
+type Handler = for<'a> fn(
+    &'a Arc<RequestContext>,
+    Source,
+) -> Pin<Box<dyn Future<Output = Outcome> + Send + 'a>>;
 
 /// A row of the table.
 pub(crate) struct Route {
@@ -86,7 +90,8 @@ pub(crate) struct Route {
     when: When,
     /// The operation's name, and what it asks the authorizer.
     pub(crate) operation: Operation,
-    /// Whether the operation runs without verifying the signature. Its handler sees an anonymous caller.
+    /// Whether the operation runs without verifying the signature. Its handler sees an anonymous
+    /// caller.
     pub(crate) is_before_authentication: bool,
     /// The function that performs the operation.
     pub(crate) handler: Handler,
@@ -174,8 +179,9 @@ macro_rules! is_marked {
 }
 
 /// Declares rows of the form
-/// `METHOD scope "sub-resource" when .. => Operation [questions] {arguments} handler(constants), mark;`. If several rows
-/// differ only in their condition, the first one that holds is used. So the unconditional row comes last.
+/// `METHOD scope "sub-resource" when .. => Operation [questions] {arguments} handler(constants),
+/// mark;`. If several rows differ only in their condition, the first one that holds is used. So the
+/// unconditional row comes last.
 macro_rules! routes {
     ($(
         $method:ident $scope:ident $subresource:literal $(when $when:ident $($word:literal)+)?
@@ -205,7 +211,8 @@ macro_rules! routes {
 const ROUTES: &[Route] = routes! {
     GET    Service "" when Parameter "max-directory-buckets" => ListDirectoryBuckets [] not_built;
     GET    Service "" => ListBuckets [ListAllMyBuckets] list_buckets::list_buckets;
-    // Identity services, which AWS runs separately from S3. Some other servers answer them on the same port.
+    // Identity services, which AWS runs separately from S3. Some other servers answer them on the
+    // same port.
     POST   Service "" => IdentityServices [] sts::answer, before_authentication;
     GET    Service "Action" => IdentityServices [] not_built;
     POST   Service "Action" => IdentityServices [] not_built;
@@ -378,8 +385,8 @@ async fn not_built(context: &Arc<RequestContext>, _: Source) -> Outcome {
     Err(S3Error::not_implemented(context.operation.name))
 }
 
-/// Parameters that may have no value although they are not sub-resources. Those with `x-` and `response-` are
-/// not listed.
+/// Parameters that may have no value although they are not sub-resources. Those with `x-` and
+/// `response-` are not listed.
 const PARAMETERS: &[&str] = &[
     "AWSAccessKeyId",
     "Expires",
@@ -418,7 +425,8 @@ pub(crate) fn find(
     headers: &HeaderMap,
 ) -> Result<&'static Route, S3Error> {
     // A browser asks about the URL that its request will have, whatever the sub-resource.
-    let subresource = if method == Method::OPTIONS { "" } else { subresource(method, scope, query)? };
+    let subresource =
+        if method == Method::OPTIONS { "" } else { subresource(method, scope, query)? };
     let is_meant = |route: &&Route| route.scope == scope && route.subresource == subresource;
     let mut found = ROUTES.iter().filter(is_meant).filter(|route| route.method == method.as_str());
     found.find(|route| route.when.holds(query, headers)).ok_or_else(|| {
@@ -428,9 +436,11 @@ pub(crate) fn find(
             ("", Scope::Object) => "OBJECT",
             (name, _) => name,
         };
-        let mut methods: Vec<&str> = ROUTES.iter().filter(is_meant).map(|route| route.method).collect();
+        let mut methods: Vec<&str> =
+            ROUTES.iter().filter(is_meant).map(|route| route.method).collect();
         methods.dedup();
-        S3Error::method_not_allowed(method.as_str(), resource_type).with_header("allow", methods.join(", "))
+        S3Error::method_not_allowed(method.as_str(), resource_type)
+            .with_header("allow", methods.join(", "))
     })
 }
 
@@ -459,27 +469,36 @@ fn subresource(method: &Method, scope: Scope, query: &Query) -> Result<&'static 
 }
 
 fn is_unknown_subresource(name: &str, value: &str) -> bool {
-    let lower =
-        |prefix: &str| name.get(..prefix.len()).is_some_and(|front| front.eq_ignore_ascii_case(prefix));
+    let lower = |prefix: &str| {
+        name.get(..prefix.len()).is_some_and(|front| front.eq_ignore_ascii_case(prefix))
+    };
     value.is_empty() && !lower("x-") && !lower("response-") && !PARAMETERS.contains(&name)
 }
 
-/// Returns method and URI of a request for every row that needs no header, and whether the request must be
-/// signed.
+/// Returns method and URI of a request for every row that needs no header, and whether the request
+/// must be signed.
 #[cfg(test)]
 pub(crate) fn every_route(bucket: &str, key: &str) -> Vec<(&'static str, String, bool)> {
-    let request = |route: &Route| (route.method, route.uri(bucket, key), !route.is_before_authentication);
+    let request =
+        |route: &Route| (route.method, route.uri(bucket, key), !route.is_before_authentication);
     ROUTES.iter().filter(|route| route.is_plain()).map(request).collect()
 }
 
-/// Returns method and URI of a request for every row about a bucket or object that asks the authorizer about them, and the
-/// names of the actions that it needs.
+/// Returns method and URI of a request for every row about a bucket or object that asks the
+/// authorizer about them, and the names of the actions that it needs.
 #[cfg(test)]
-pub(crate) fn every_permission(bucket: &str, key: &str) -> Vec<(&'static str, String, Vec<&'static str>)> {
-    let requests = every_route(bucket, key).into_iter().zip(ROUTES.iter().filter(|route| route.is_plain()));
+pub(crate) fn every_permission(
+    bucket: &str,
+    key: &str,
+) -> Vec<(&'static str, String, Vec<&'static str>)> {
+    let requests =
+        every_route(bucket, key).into_iter().zip(ROUTES.iter().filter(|route| route.is_plain()));
     let asks = |((method, uri, is_signed), route): ((&'static str, String, bool), &Route)| {
-        let asked =
-            route.operation.asks.iter().filter(|ask| ask.about == crate::access::operation::Role::Target);
+        let asked = route
+            .operation
+            .asks
+            .iter()
+            .filter(|ask| ask.about == crate::access::operation::Role::Target);
         let actions: Vec<_> =
             asked.filter(|ask| **ask == Ask::of(ask.action)).map(|ask| ask.action.name()).collect();
         (is_signed && !actions.is_empty()).then_some((method, uri, actions))
@@ -551,10 +570,14 @@ mod tests {
         ("CreateMultipartUpload", "the storage classes GLACIER and DEEP_ARCHIVE are refused"),
         (
             "DeleteObject",
-            "`x-amz-bypass-governance-retention` is ignored, not refused, in a bucket without object lock",
+            "`x-amz-bypass-governance-retention` is ignored, not refused, in a bucket without \
+             object lock",
         ),
         ("IdentityServices", "only GetCallerIdentity of STS"),
-        ("PutBucketEncryption", "an object's ETag is the MD5 of its content with SSE-C and SSE-KMS too"),
+        (
+            "PutBucketEncryption",
+            "an object's ETag is the MD5 of its content with SSE-C and SSE-KMS too",
+        ),
         ("PutObject", "the storage classes GLACIER and DEEP_ARCHIVE are refused"),
     ];
 
@@ -571,17 +594,19 @@ mod tests {
         }
         let count = |wanted| operations.values().filter(|answer| **answer == wanted).count();
         let mut page = format!(
-            "# S3 operations\n\n\
-             Of {} operations, {} work, {} truthfully answer that nothing is set, and {} are missing: they answer 501 NotImplemented and change nothing.\n\n\
-             A test writes this page from the server's table of routes. [Conformance](conformance.md) shows how exactly they work.\n\n\
-             | operation | works | differs from AWS |\n| --- | --- | --- |\n",
+            "# S3 operations\n\nOf {} operations, {} work, {} truthfully answer that nothing is \
+             set, and {} are missing: they answer 501 NotImplemented and change nothing.\n\nA \
+             test writes this page from the server's table of routes. \
+             [Conformance](conformance.md) shows how exactly they work.\n\n| operation | works | \
+             differs from AWS |\n| --- | --- | --- |\n",
             operations.len(),
             count("yes"),
             count("says that nothing is set"),
             count("no"),
         );
         for (name, answer) in &operations {
-            let limit = LIMITS.iter().find(|(limited, _)| limited == name).map_or("", |(_, limit)| limit);
+            let limit =
+                LIMITS.iter().find(|(limited, _)| limited == name).map_or("", |(_, limit)| limit);
             writeln!(page, "| {name} | {answer} | {limit} |").unwrap();
         }
         page
@@ -591,7 +616,8 @@ mod tests {
     fn docs_list_every_operation() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/s3-compatibility.md");
         for (name, _) in LIMITS {
-            let is_built = |route: &Route| route.operation.name == *name && route.handler_name != "not_built";
+            let is_built =
+                |route: &Route| route.operation.name == *name && route.handler_name != "not_built";
             assert!(ROUTES.iter().any(is_built), "{name} is not built");
         }
         if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
@@ -611,8 +637,10 @@ mod tests {
         query: &str,
         headers: &[&'static str],
     ) -> Result<&'static str, &'static str> {
-        let headers =
-            headers.iter().map(|name| ((*name).try_into().unwrap(), "b/k".parse().unwrap())).collect();
+        let headers = headers
+            .iter()
+            .map(|name| ((*name).try_into().unwrap(), "b/k".parse().unwrap()))
+            .collect();
         let method = Method::from_bytes(method.as_bytes()).unwrap();
         let found = find(&method, scope, &Query::parse(Some(query)).unwrap(), &headers);
         found.map(|route| route.operation.name).map_err(|error| error.code)
@@ -672,11 +700,17 @@ mod tests {
             match auth::parse(&parts, 0, &auth::Settings::default()) {
                 Ok(auth::Presented::V2(presented)) => {
                     assert!(
-                        presented.strings_to_sign(&parts, None).iter().all(|text| text.ends_with(name)),
+                        presented
+                            .strings_to_sign(&parts, None)
+                            .iter()
+                            .all(|text| text.ends_with(name)),
                         "{name}"
                     );
                 }
-                other => assert!(matches!(other, Err(auth::AuthError::QueryV2Uncovered { .. })), "{name}"),
+                other => assert!(
+                    matches!(other, Err(auth::AuthError::QueryV2Uncovered { .. })),
+                    "{name}"
+                ),
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Tests of how clients read and set a bucket's policy, ACL, ownership controls and block of public access.
+//! Tests of how clients read and set a bucket's policy, ACL, ownership controls and block of public
+//! access.
 //!
 //! Not here: what these allow to others (`access::permission`, auth).
 
@@ -14,7 +15,8 @@ const OWNERSHIP: &str = "x-amz-object-ownership";
 
 /// Returns a gateway whose new buckets have ACLs and no block of public access, with a bucket.
 async fn open_gateway() -> (Arc<Gateway>, Arc<TestOm>) {
-    let (gateway, om) = gateway_with(GatewayConfig { new_buckets_open: true, ..Default::default() }).await;
+    let (gateway, om) =
+        gateway_with(GatewayConfig { new_buckets_open: true, ..Default::default() }).await;
     assert_eq!(send(&gateway, "PUT", "/bucket", &[], "").await.verdict(), "200");
     (gateway, om)
 }
@@ -73,7 +75,10 @@ async fn a_policy_comes_back_as_it_was_written() {
     let known = policy("alt-id");
     assert_eq!(verdict(&gateway, "PUT", "/bucket?policy", &[], &known).await, "204");
     let shown = send(&gateway, "GET", "/bucket?policy", &[], "").await;
-    assert_eq!((shown.body, &shown.headers["content-type"]), (known, &"application/json".parse().unwrap()));
+    assert_eq!(
+        (shown.body, &shown.headers["content-type"]),
+        (known, &"application/json".parse().unwrap())
+    );
     let status = send(&gateway, "GET", "/bucket?policyStatus", &[], "").await;
     assert_eq!(status.element("IsPublic"), Some("false"));
 
@@ -90,7 +95,12 @@ async fn a_policy_comes_back_as_it_was_written() {
         (&" ".repeat(21 << 10), "400 MalformedPolicy"),
         (&" ".repeat(65 << 10), "400 MaxMessageLengthExceeded"),
     ] {
-        assert_eq!(verdict(&gateway, "PUT", "/bucket?policy", &[], body).await, expected, "{:.80}", body);
+        assert_eq!(
+            verdict(&gateway, "PUT", "/bucket?policy", &[], body).await,
+            expected,
+            "{:.80}",
+            body
+        );
     }
     assert_eq!(verdict(&gateway, "DELETE", "/bucket?publicAccessBlock", &[], "").await, "204");
     assert_eq!(verdict(&gateway, "PUT", "/bucket?policy", &[], &policy("*")).await, "204");
@@ -160,11 +170,20 @@ async fn a_new_bucket_takes_no_acl_that_shares_anything() {
             (&[("x-amz-grant-read", "id=alt-id")], "", "400 AccessControlListNotSupported"),
             (&[], &shown.body.replace("FULL_CONTROL", "READ"), "400 AccessControlListNotSupported"),
         ] {
-            assert_eq!(verdict(&gateway, "PUT", uri, headers, body).await, expected, "{uri} {headers:?}");
+            assert_eq!(
+                verdict(&gateway, "PUT", uri, headers, body).await,
+                expected,
+                "{uri} {headers:?}"
+            );
         }
     }
-    for (acl, expected) in [("public-read", "400 AccessControlListNotSupported"), ("private", "200")] {
-        assert_eq!(verdict(&gateway, "PUT", "/bucket/new", &[("x-amz-acl", acl)], "").await, expected);
+    for (acl, expected) in
+        [("public-read", "400 AccessControlListNotSupported"), ("private", "200")]
+    {
+        assert_eq!(
+            verdict(&gateway, "PUT", "/bucket/new", &[("x-amz-acl", acl)], "").await,
+            expected
+        );
     }
 }
 
@@ -175,38 +194,68 @@ async fn acls_are_set_in_all_forms_and_shown() {
     for uri in ["/bucket?acl", "/bucket/key?acl"] {
         let private = send(&gateway, "GET", uri, &[], "").await.body;
         let owner = ("main-id", "FULL_CONTROL");
-        let shared = private.replace("</Grant>", "</Grant><Grant><Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"CanonicalUser\"><ID>alt-id</ID></Grantee><Permission>WRITE_ACP</Permission></Grant>");
+        let shared = private.replace(
+            "</Grant>",
+            "</Grant><Grant><Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" \
+             xsi:type=\"CanonicalUser\"><ID>alt-id</ID></Grantee>\
+             <Permission>WRITE_ACP</Permission></Grant>",
+        );
         let nothing = private.split_once("<Grant>").unwrap().0.to_owned()
             + "</AccessControlList></AccessControlPolicy>";
         let id_and_group = format!("id=alt-id, {ALL_USERS}");
         for (headers, body, expected) in [
             (&[("x-amz-acl", "public-read")][..], "", &[owner, ("AllUsers", "READ")][..]),
-            (&[("x-amz-grant-write", &id_and_group)], "", &[("alt-id", "WRITE"), ("AllUsers", "WRITE")]),
+            (
+                &[("x-amz-grant-write", &id_and_group)],
+                "",
+                &[("alt-id", "WRITE"), ("AllUsers", "WRITE")],
+            ),
             (&[], &shared, &[owner, ("alt-id", "WRITE_ACP")]),
             (&[], &nothing, &[]),
             (&[("x-amz-acl", "private")], "", &[owner]),
         ] {
-            assert_eq!(verdict(&gateway, "PUT", uri, headers, body).await, "200", "{uri} {headers:?}");
+            assert_eq!(
+                verdict(&gateway, "PUT", uri, headers, body).await,
+                "200",
+                "{uri} {headers:?}"
+            );
             let shown = send(&gateway, "GET", uri, &[], "").await;
             assert_eq!(grants(&shown), expected, "{uri}");
             // What was shown can be written again.
             assert_eq!(verdict(&gateway, "PUT", uri, &[], &shown.body).await, "200");
             assert_eq!(send(&gateway, "GET", uri, &[], "").await.body, shown.body);
         }
-        assert!(send(&gateway, "GET", uri, &[], "").await.body.contains("<DisplayName>main</DisplayName>"));
+        assert!(
+            send(&gateway, "GET", uri, &[], "")
+                .await
+                .body
+                .contains("<DisplayName>main</DisplayName>")
+        );
         let of_alt = private.replace("main-id", "alt-id");
         let of_nobody = private.replace("main-id", "nobody");
         for (headers, body, expected) in [
             (&[][..], "", "400 MissingSecurityHeader"),
             (&[("x-amz-acl", "private")], private.as_str(), "400 UnexpectedContent"),
-            (&[("x-amz-acl", "private"), ("x-amz-grant-read", "id=alt-id")], "", "400 InvalidRequest"),
+            (
+                &[("x-amz-acl", "private"), ("x-amz-grant-read", "id=alt-id")],
+                "",
+                "400 InvalidRequest",
+            ),
             (&[("x-amz-grant-read", "id=nobody")], "", "400 InvalidArgument"),
-            (&[("x-amz-grant-read", "emailAddress=a@b")], "", "400 UnresolvableGrantByEmailAddress"),
+            (
+                &[("x-amz-grant-read", "emailAddress=a@b")],
+                "",
+                "400 UnresolvableGrantByEmailAddress",
+            ),
             (&[], &of_alt, "403 AccessDenied"),
             (&[], &of_nobody, "400 InvalidArgument"),
             (&[], "<x/>", "400 MalformedACLError"),
         ] {
-            assert_eq!(verdict(&gateway, "PUT", uri, headers, body).await, expected, "{uri} {headers:?}");
+            assert_eq!(
+                verdict(&gateway, "PUT", uri, headers, body).await,
+                expected,
+                "{uri} {headers:?}"
+            );
         }
     }
 }
@@ -228,7 +277,8 @@ async fn new_objects_get_the_acl_of_their_request() {
         let shown = send(&gateway, "GET", &format!("/bucket/{key}?acl"), &[], "").await;
         assert_eq!(grants(&shown), expected, "{key}");
     }
-    let block = "<PublicAccessBlockConfiguration><BlockPublicAcls>true</BlockPublicAcls></PublicAccessBlockConfiguration>";
+    let block = "<PublicAccessBlockConfiguration><BlockPublicAcls>true</BlockPublicAcls>\
+                 </PublicAccessBlockConfiguration>";
     assert_eq!(verdict(&gateway, "PUT", "/bucket?publicAccessBlock", &[], block).await, "200");
     for (method, uri, headers) in [
         ("PUT", "/bucket/put", public),
@@ -237,7 +287,11 @@ async fn new_objects_get_the_acl_of_their_request() {
         ("PUT", "/bucket/put?acl", public),
         ("PUT", "/bucket?acl", public),
     ] {
-        assert_eq!(verdict(&gateway, method, uri, headers, "").await, "403 AccessDenied", "{method} {uri}");
+        assert_eq!(
+            verdict(&gateway, method, uri, headers, "").await,
+            "403 AccessDenied",
+            "{method} {uri}"
+        );
     }
 }
 
@@ -259,10 +313,18 @@ async fn a_shared_bucket_keeps_its_acl() {
     let controls = send(&gateway, "GET", "/shared?ownershipControls", &[], "").await;
     assert_eq!(controls.element("ObjectOwnership"), Some("BucketOwnerPreferred"));
     let enforced = controls.body.replace("BucketOwnerPreferred", "BucketOwnerEnforced");
-    for (acl, expected) in [(None, "400 InvalidBucketAclWithObjectOwnership"), (Some("private"), "200")] {
+    for (acl, expected) in
+        [(None, "400 InvalidBucketAclWithObjectOwnership"), (Some("private"), "200")]
+    {
         if let Some(acl) = acl {
-            assert_eq!(verdict(&gateway, "PUT", "/shared?acl", &[("x-amz-acl", acl)], "").await, "200");
+            assert_eq!(
+                verdict(&gateway, "PUT", "/shared?acl", &[("x-amz-acl", acl)], "").await,
+                "200"
+            );
         }
-        assert_eq!(verdict(&gateway, "PUT", "/shared?ownershipControls", &[], &enforced).await, expected);
+        assert_eq!(
+            verdict(&gateway, "PUT", "/shared?ownershipControls", &[], &enforced).await,
+            expected
+        );
     }
 }

@@ -1,24 +1,26 @@
-//! Accepts connections and serves HTTP/1.1. Limits the number of connections, the size of heads and all
-//! waiting times.
+//! Accepts connections and serves HTTP/1.1. Limits the number of connections, the size of heads and
+//! all waiting times.
 //!
-//! hyper has only one timer for reading a head, and it also runs while a connection is idle. We need a short
-//! timeout for heads, against slow-loris attacks, and a long one for idle connections. So the timers are in
-//! the stream itself ([`Timed`]), which knows what the connection is doing. They cost an active connection
-//! only a comparison.
+//! hyper has only one timer for reading a head, and it also runs while a connection is idle. We
+//! need a short timeout for heads, against slow-loris attacks, and a long one for idle connections.
+//! So the timers are in the stream itself ([`Timed`]), which knows what the connection is doing.
+//! They cost an active connection only a comparison.
 //!
-//! With TLS, the timers see only decrypted data, so empty TLS records do not reset them. The handshake has
-//! its own deadline.
+//! With TLS, the timers see only decrypted data, so empty TLS records do not reset them. The
+//! handshake has its own deadline.
 //!
-//! Anybody who reaches the port can open connections and send nothing, or never finish a head. So there is a
-//! limit on connections that have not carried a validly signed request, and a lower one for each address.
-//! This leaves room for users with an account, and limits the memory for unfinished heads. All other connections
-//! are charged to a payer, who has a share of them (see `connection_slot`).
+//! Anybody who reaches the port can open connections and send nothing, or never finish a head. So
+//! there is a limit on connections that have not carried a validly signed request, and a lower one
+//! for each address. This leaves room for users with an account, and limits the memory for
+//! unfinished heads. All other connections are charged to a payer, who has a share of them (see
+//! `connection_slot`).
 //!
 //! Invariants:
 //! * No client can hold a connection forever.
 //! * `serve` returns within the shutdown deadline.
 //!
-//! Not here: what a request does (see `dispatch`), the minimum speed of bodies (see `request_body`).
+//! Not here: what a request does (see `dispatch`), the minimum speed of bodies (see
+//! `request_body`).
 
 use std::convert::Infallible;
 use std::io;
@@ -67,22 +69,27 @@ use crate::protocol::response::{Response, ResponseBody};
 const UNPROVEN_PART: usize = 2;
 /// ... and those from one address at most one in this many.
 const UNPROVEN_PER_ADDRESS_PART: usize = 8;
-/// One in this many connections is never charged to a payer, so that new ones have time to send their first request.
+/// One in this many connections is never charged to a payer, so that new ones have time to send
+/// their first request.
 const NEWCOMER_PART: usize = 8;
-/// Maximum number of connections above the limit, while those that make room for them are being closed.
+/// Maximum number of connections above the limit, while those that make room for them are being
+/// closed.
 const CLOSING_MAX: usize = 32;
-/// Number of connections that the kernel queues until they are accepted. A client that finds the queue full loses a second.
+/// Number of connections that the kernel queues until they are accepted. A client that finds the
+/// queue full loses a second.
 const BACKLOG: i32 = 4096;
-/// Maximum number of bytes that wait in a socket to be sent. Bytes on their way do not count, so a long link stays full.
-/// Without it, each slow reader holds 4 MiB of the kernel's memory and seems to read nothing for minutes.
+/// Maximum number of bytes that wait in a socket to be sent. Bytes on their way do not count, so a
+/// long link stays full. Without it, each slow reader holds 4 MiB of the kernel's memory and seems
+/// to read nothing for minutes.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
 /// The same for a fast reader, for which the low limit would cost a fifth more time in the kernel.
 const FAST_UNSENT_BYTES_MAX: u32 = 2 << 20;
-/// A reader is fast once it has taken this many bytes, and no write was blocked for [`SLOW_WRITE`] meanwhile.
+/// A reader is fast once it has taken this many bytes, and no write was blocked for [`SLOW_WRITE`]
+/// meanwhile.
 const FAST_READER_BYTES: usize = 2 << 20;
 const SLOW_WRITE: Duration = Duration::from_millis(250);
-/// A write may be blocked for this many times `body_rate_window`. A client with the minimum speed of a body needs about
-/// this long for the unsent bytes.
+/// A write may be blocked for this many times `body_rate_window`. A client with the minimum speed
+/// of a body needs about this long for the unsent bytes.
 const WRITE_WINDOWS: u32 = 4;
 /// Maximum size of a request's head in bytes. S3 allows 8 KB of headers in addition to the URL.
 const HEAD_BYTES_MAX: usize = 32 << 10;
@@ -91,34 +98,39 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long the last access logs of buckets may take at shutdown.
 const LOG_DEADLINE: Duration = Duration::from_secs(3);
 /// The answer to a connection above the limit.
-const TOO_MANY: &[u8] = b"HTTP/1.1 503 Slow Down\r\ncontent-type: application/xml\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 118\r\n\r\n<Error><Code>SlowDown</Code><Message>Please reduce your request rate: too many connections are open.</Message></Error>";
+const TOO_MANY: &[u8] = b"HTTP/1.1 503 Slow Down\r\ncontent-type: application/xml\r\n\
+                          retry-after: 1\r\nconnection: close\r\ncontent-length: 118\r\n\r\n\
+                          <Error><Code>SlowDown</Code><Message>Please reduce your request rate: \
+                          too many connections are open.</Message></Error>";
 
 impl Gateway {
-    /// Serves S3 on `listener` until `shutdown` is cancelled, with TLS if `tls` is given. Then lets open
-    /// requests finish within the shutdown deadline and ends the session.
+    /// Serves S3 on `listener` until `shutdown` is cancelled, with TLS if `tls` is given. Then lets
+    /// open requests finish within the shutdown deadline and ends the session.
     pub fn serve(
         self: Arc<Self>,
         listener: TcpListener,
         tls: Option<Arc<Tls>>,
         shutdown: CancellationToken,
     ) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
-        // Boxed, so that the code for all requests is compiled in this crate and not in the program that
-        // calls it.
+        // Boxed, so that the code for all requests is compiled in this crate and not in the program
+        // that calls it.
         Box::pin(async move {
             let stop = CancellationToken::new();
             let logs = platform::task::spawn(bucket_log::deliver(self.clone(), stop.clone()));
             let outcome = serve(self.clone(), listener, tls, shutdown).await;
             stop.cancel();
             if tokio::time::timeout(LOG_DEADLINE, logs).await.is_err() {
-                tracing::warn!("the latest access logs of buckets could not be written before the shutdown");
+                tracing::warn!(
+                    "the latest access logs of buckets could not be written before the shutdown"
+                );
             }
             self.session.close().await;
             outcome
         })
     }
 
-    /// Answers an S3 request of the web console, which does not use the S3 port. It is authenticated like any other. `peer` is
-    /// the address that it came from.
+    /// Answers an S3 request of the web console, which does not use the S3 port. It is
+    /// authenticated like any other. `peer` is the address that it came from.
     pub fn answer(
         self: Arc<Self>,
         request: http::Request<impl Body<Data = Bytes> + Send + 'static>,
@@ -154,7 +166,12 @@ impl Gateway {
 }
 
 /// Answers one request that came over the connection `about`.
-async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source, mut about: Connection) -> Response {
+async fn answer(
+    gateway: Arc<Gateway>,
+    mut parts: Parts,
+    body: Source,
+    mut about: Connection,
+) -> Response {
     let peer = about.address;
     if about.is_trusted {
         about.is_secure |= came_by_https(&parts.headers);
@@ -165,7 +182,8 @@ async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source, mut about
     dispatch::answer(gateway, parts, body).await
 }
 
-/// Accepts connections until `shutdown` is cancelled, then waits for open requests until the deadline.
+/// Accepts connections until `shutdown` is cancelled, then waits for open requests until the
+/// deadline.
 async fn serve(
     gateway: Arc<Gateway>,
     listener: TcpListener,
@@ -176,7 +194,8 @@ async fn serve(
     let connections_max = gateway.config.connections_max;
     let all = Arc::new(Semaphore::new(connections_max + CLOSING_MAX));
     let charged = Budget::new(connections_max - connections_max / NEWCOMER_PART);
-    let lobby = Lobby::new(connections_max / UNPROVEN_PART, connections_max / UNPROVEN_PER_ADDRESS_PART);
+    let lobby =
+        Lobby::new(connections_max / UNPROVEN_PART, connections_max / UNPROVEN_PER_ADDRESS_PART);
     let tasks = TaskTracker::new();
     let abort = CancellationToken::new();
     loop {
@@ -216,8 +235,13 @@ async fn serve(
             slot: Some(ConnectionSlot::new(charged.clone(), standing.clone())),
         };
         // In a box, because the task would otherwise have room for it twice.
-        let connection =
-            Box::pin(serve_connection(gateway.clone(), stream, tls.clone(), shutdown.clone(), about));
+        let connection = Box::pin(serve_connection(
+            gateway.clone(),
+            stream,
+            tls.clone(),
+            shutdown.clone(),
+            about,
+        ));
         let abort = abort.clone();
         tasks.spawn(async move {
             let _held = permit;
@@ -233,7 +257,10 @@ async fn serve(
     drop(listener);
     tasks.close();
     if tokio::time::timeout(gateway.config.shutdown_deadline, tasks.wait()).await.is_err() {
-        tracing::warn!(connections = tasks.len(), "connections were still open at the shutdown deadline");
+        tracing::warn!(
+            connections = tasks.len(),
+            "connections were still open at the shutdown deadline"
+        );
         abort.cancel();
         tasks.wait().await;
     }
@@ -318,17 +345,18 @@ fn limit_unsent(stream: &Stream, bytes: u32) {
 #[cfg(not(target_os = "linux"))]
 fn limit_unsent(_: &Stream, _: u32) {}
 
-/// Whether a proxy reports that its client uses HTTPS. Several values are ignored, because the client may
-/// have sent the first one itself.
+/// Whether a proxy reports that its client uses HTTPS. Several values are ignored, because the
+/// client may have sent the first one itself.
 fn came_by_https(headers: &HeaderMap) -> bool {
     let mut schemes = headers.get_all("x-forwarded-proto").iter();
     schemes.next().is_some_and(|scheme| scheme.as_bytes().eq_ignore_ascii_case(b"https"))
         && schemes.next().is_none()
 }
 
-/// Returns the client's address as the proxies report it. Each proxy adds the address that it was called from, so the last
-/// one that is no trusted proxy is the client's. What stands before it, the client may have sent itself. None if the proxies
-/// report nothing: then no policy can permit the request by its address.
+/// Returns the client's address as the proxies report it. Each proxy adds the address that it was
+/// called from, so the last one that is no trusted proxy is the client's. What stands before it,
+/// the client may have sent itself. None if the proxies report nothing: then no policy can permit
+/// the request by its address.
 pub fn client_address(headers: &HeaderMap, proxies: &[Network]) -> Option<IpAddr> {
     let values = headers.get_all("x-forwarded-for").iter().collect::<Vec<_>>();
     let texts = values.iter().rev().flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
@@ -388,8 +416,8 @@ impl Body for Answered {
     }
 }
 
-/// A stream that fails with a timeout if its client is idle for too long, sends a head too slowly, or stops
-/// reading.
+/// A stream that fails with a timeout if its client is idle for too long, sends a head too slowly,
+/// or stops reading.
 struct Timed {
     stream: Stream,
     phase: Arc<AtomicU8>,
@@ -443,7 +471,8 @@ impl Timed {
     }
 
     fn note_read(&mut self) {
-        // hyper skips the padding of a chunk's size line byte by byte, and would do so for megabytes without a pause.
+        // hyper skips the padding of a chunk's size line byte by byte, and would do so for
+        // megabytes without a pause.
         self.must_yield = self.phase.load(Ordering::Acquire) == CHUNKED_REQUEST;
         if self.phase.compare_exchange(IDLE, HEAD, Ordering::AcqRel, Ordering::Acquire).is_ok() {
             (self.seen, self.since) = (HEAD, None);
@@ -454,11 +483,15 @@ impl Timed {
     fn note_written(&mut self, bytes: usize) {
         let was_fast = self.written_quickly >= FAST_READER_BYTES;
         let is_slow_write = self.stuck_since.is_some_and(|since| since.elapsed() >= SLOW_WRITE);
-        self.written_quickly = if is_slow_write { 0 } else { self.written_quickly.saturating_add(bytes) };
+        self.written_quickly =
+            if is_slow_write { 0 } else { self.written_quickly.saturating_add(bytes) };
 
         let is_fast = self.written_quickly >= FAST_READER_BYTES;
         if is_fast != was_fast {
-            limit_unsent(&self.stream, if is_fast { FAST_UNSENT_BYTES_MAX } else { UNSENT_BYTES_MAX });
+            limit_unsent(
+                &self.stream,
+                if is_fast { FAST_UNSENT_BYTES_MAX } else { UNSENT_BYTES_MAX },
+            );
         }
     }
 
@@ -482,7 +515,8 @@ impl Timed {
     }
 }
 
-/// A timer that is reset only when it fires too early, which is cheaper than a reset for every read or write.
+/// A timer that is reset only when it fires too early, which is cheaper than a reset for every read
+/// or write.
 #[derive(Default)]
 struct Timer {
     sleep: Option<Pin<Box<Sleep>>>,
@@ -516,7 +550,9 @@ impl AsyncRead for Timed {
             ready!(pin!(tokio::task::yield_now()).poll(context));
         }
         match Pin::new(&mut this.stream).poll_read(context, buffer) {
-            Poll::Pending if this.read_is_late(context) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
+            Poll::Pending if this.read_is_late(context) => {
+                Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+            }
             Poll::Pending => Poll::Pending,
             ready => {
                 this.note_read();
@@ -527,7 +563,11 @@ impl AsyncRead for Timed {
 }
 
 impl AsyncWrite for Timed {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[io::IoSlice::new(data)])
     }
 
@@ -537,7 +577,8 @@ impl AsyncWrite for Timed {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        // TLS has a buffer of its own. It is emptied first, so that it holds only one write for a slow reader.
+        // TLS has a buffer of its own. It is emptied first, so that it holds only one write for a
+        // slow reader.
         let outcome = match Pin::new(&mut this.stream).poll_flush(context)? {
             Poll::Ready(()) => Pin::new(&mut this.stream).poll_write_vectored(context, slices),
             Poll::Pending => Poll::Pending,

@@ -1,7 +1,9 @@
-//! STS GetCallerIdentity: tells clients who they are. Terraform's provider asks this before anything else.
+//! STS GetCallerIdentity: tells clients who they are. Terraform's provider asks this before
+//! anything else.
 //!
-//! AWS runs STS as a service of its own. Here it has the address of S3, as on some other servers. A request to it is a form, and
-//! its signature names the service `sts`, so it is valid for no request to S3, nor the other way round.
+//! AWS runs STS as a service of its own. Here it has the address of S3, as on some other servers. A
+//! request to it is a form, and its signature names the service `sts`, so it is valid for no
+//! request to S3, nor the other way round.
 //!
 //! Invariant: the signature covers the body. Nothing in the body counts before it was verified.
 //!
@@ -35,21 +37,30 @@ async fn perform(context: &Arc<RequestContext>, source: Source) -> Outcome {
     let form = std::str::from_utf8(&body).map_err(|_| S3Error::invalid_uri())?;
     match Query::parse(Some(form))?.get("Action") {
         Some("GetCallerIdentity") => Ok(identity(&user)),
-        action => Err(S3Error::not_implemented(action.unwrap_or("a POST request to / without an Action"))),
+        action => {
+            Err(S3Error::not_implemented(action.unwrap_or("a POST request to / without an Action")))
+        }
     }
 }
 
 /// Finds out who signed the form.
-async fn authenticate_form(context: &RequestContext, body: &[u8]) -> Result<Arc<Identity>, S3Error> {
+async fn authenticate_form(
+    context: &RequestContext,
+    body: &[u8],
+) -> Result<Arc<Identity>, S3Error> {
     let mut parts = context.parts.clone();
     let digest = HeaderValue::from_str(&hex::encode(sha256(body)));
     // Only clients of S3 send this header. Others sign the digest all the same.
-    parts.headers.insert("x-amz-content-sha256", digest.expect("hexadecimal digits are a header value"));
+    parts
+        .headers
+        .insert("x-amz-content-sha256", digest.expect("hexadecimal digits are a header value"));
     let signed = Signed::ToSts(&parts, &context.target);
     let caller =
-        authenticate(&context.gateway, context.connection.sender, signed, context.received_ms).await?;
+        authenticate(&context.gateway, context.connection.sender, signed, context.received_ms)
+            .await?;
     let signer = caller.identity().cloned().zip(caller.signature());
-    let (user, signature) = signer.ok_or_else(|| S3Error::access_denied("The request is not signed."))?;
+    let (user, signature) =
+        signer.ok_or_else(|| S3Error::access_denied("The request is not signed."))?;
     context.connection.charge(&caller, context.parts.uri.path())?;
     context.found(|log| log.form_user = Some((user.clone(), signature)));
     Ok(user)
@@ -60,8 +71,8 @@ fn identity(user: &Identity) -> response::Response {
     let mut xml = XmlWriter::new();
     xml.root_in("GetCallerIdentityResponse", STS_NAMESPACE);
     xml.open("GetCallerIdentityResult");
-    // Policies accept this name. It has no account, because Terraform's provider asks S3 Control for the tags of buckets if it
-    // finds one here.
+    // Policies accept this name. It has no account, because Terraform's provider asks S3 Control
+    // for the tags of buckets if it finds one here.
     xml.text("Arn", &format!("arn:aws:iam:::user/{id}"));
     xml.text("UserId", id);
     xml.text("Account", id);

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use crate::access::gateway::Gateway;
 use crate::testing::{Answer, Call, gateway, gateway_over};
 
-const ENABLED: &[u8] = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
-const SUSPENDED: &[u8] = b"<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>";
-const LOCK: &[u8] =
-    b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
+const ENABLED: &[u8] =
+    b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+const SUSPENDED: &[u8] =
+    b"<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>";
+const LOCK: &[u8] = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>\
+      </ObjectLockConfiguration>";
 
 async fn send(gateway: &Arc<Gateway>, method: &str, uri: &str, body: &[u8]) -> Answer {
     with_header(gateway, method, uri, body, ("accept", "*/*")).await
@@ -22,12 +24,17 @@ async fn with_header(
     (name, value): (&str, &str),
 ) -> Answer {
     let length = body.len().to_string();
-    let call = Call::new(method, uri).header("content-length", &length).header(name, value).body(body);
+    let call =
+        Call::new(method, uri).header("content-length", &length).header(name, value).body(body);
     call.send(gateway).await
 }
 
 fn version_of(answer: &Answer) -> String {
-    answer.headers.get("x-amz-version-id").map(|id| id.to_str().unwrap().to_owned()).unwrap_or_default()
+    answer
+        .headers
+        .get("x-amz-version-id")
+        .map(|id| id.to_str().unwrap().to_owned())
+        .unwrap_or_default()
 }
 
 #[tokio::test]
@@ -35,14 +42,18 @@ async fn deleted_keys_are_absent_and_come_back() {
     let (gateway, _om) = gateway().await;
     assert_eq!(send(&gateway, "PUT", "/bucket", b"").await.verdict(), "200");
     assert_eq!(send(&gateway, "PUT", "/bucket?versioning", ENABLED).await.verdict(), "200");
-    let first = with_header(&gateway, "PUT", "/bucket/key", b"", ("x-amz-meta-number", "one")).await;
+    let first =
+        with_header(&gateway, "PUT", "/bucket/key", b"", ("x-amz-meta-number", "one")).await;
     let first = version_of(&first);
     assert_eq!(first.len(), 32);
     let deleted = send(&gateway, "DELETE", "/bucket/key", b"").await;
     assert_eq!(deleted.headers["x-amz-delete-marker"], "true");
 
     let absent = send(&gateway, "GET", "/bucket/key", b"").await;
-    assert_eq!((absent.verdict().as_str(), version_of(&absent)), ("404 NoSuchKey", version_of(&deleted)));
+    assert_eq!(
+        (absent.verdict().as_str(), version_of(&absent)),
+        ("404 NoSuchKey", version_of(&deleted))
+    );
     let marker = format!("/bucket/key?versionId={}", version_of(&deleted));
     assert_eq!(send(&gateway, "GET", &marker, b"").await.verdict(), "405 MethodNotAllowed");
     // A condition takes a delete marker for an absent key.
@@ -50,7 +61,8 @@ async fn deleted_keys_are_absent_and_come_back() {
     assert_eq!(again.verdict(), "200");
 
     let source = format!("/bucket/key?versionId={first}");
-    let restored = Call::new("PUT", "/bucket/key").header("x-amz-copy-source", &source).send(&gateway).await;
+    let restored =
+        Call::new("PUT", "/bucket/key").header("x-amz-copy-source", &source).send(&gateway).await;
     assert_eq!(restored.verdict(), "200");
     assert_eq!(send(&gateway, "GET", "/bucket/key", b"").await.headers["x-amz-meta-number"], "one");
     let listed = send(&gateway, "GET", "/bucket?versions", b"").await;
@@ -71,7 +83,10 @@ async fn a_gateway_with_old_knowledge_of_the_bucket_finds_versions_and_locks() {
     assert_eq!(send(&first, "PUT", "/bucket?versioning", ENABLED).await.verdict(), "200");
     let id = version_of(&send(&first, "PUT", "/bucket/key", b"").await);
     // The second gateway still takes the bucket for one without versions.
-    assert_eq!(send(&second, "GET", &format!("/bucket/key?versionId={id}"), b"").await.verdict(), "200");
+    assert_eq!(
+        send(&second, "GET", &format!("/bucket/key?versionId={id}"), b"").await.verdict(),
+        "200"
+    );
     for uri in [
         "/bucket/key?versionId=abc",
         "/bucket/key?tagging&versionId=abc",
@@ -101,7 +116,8 @@ async fn locks_are_refused_before_the_body_where_a_bucket_has_none() {
     assert_eq!(send(&gateway, "PUT", "/bucket", b"").await.verdict(), "200");
     for uri in ["/bucket/key", "/bucket/key?uploads"] {
         let method = if uri.contains("uploads") { "POST" } else { "PUT" };
-        let refused = with_header(&gateway, method, uri, b"", ("x-amz-object-lock-legal-hold", "ON")).await;
+        let refused =
+            with_header(&gateway, method, uri, b"", ("x-amz-object-lock-legal-hold", "ON")).await;
         assert_eq!(refused.verdict(), "400 InvalidRequest", "{uri}");
     }
     assert!(om.take_commits().is_empty());

@@ -1,13 +1,15 @@
 //! Websites: shows the objects of a bucket to browsers under a host name of its own.
 //!
-//! A visitor is anonymous. Each object that a request needs is read by an ordinary GetObject, so a visitor sees exactly
-//! what an anonymous caller of the S3 API may read, and a missing object looks like a forbidden one to those who may not
-//! list the bucket. Signatures and the query are ignored.
+//! A visitor is anonymous. Each object that a request needs is read by an ordinary GetObject, so a
+//! visitor sees exactly what an anonymous caller of the S3 API may read, and a missing object looks
+//! like a forbidden one to those who may not list the bucket. Signatures and the query are ignored.
 //!
 //! The steps are those of AWS:
 //! 1. A rule without an error code redirects before anything is looked up.
-//! 2. The object of the path is shown, or the index document of a folder if the path ends with a slash.
-//! 3. If there is none, but a folder of this name has an index document, the visitor is sent to the folder.
+//! 2. The object of the path is shown, or the index document of a folder if the path ends with a
+//!    slash.
+//! 3. If there is none, but a folder of this name has an index document, the visitor is sent to the
+//!    folder.
 //! 4. A rule with the error's code redirects.
 //! 5. The error document is shown with the error's status, or a plain page.
 //!
@@ -18,7 +20,8 @@ use std::sync::atomic::AtomicU64;
 
 use auth::{Action, Payload};
 use http::header::{
-    HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, LOCATION, RANGE,
+    HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, LOCATION,
+    RANGE,
 };
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
@@ -67,16 +70,21 @@ pub(crate) async fn visit(
     if context.parts.method == Method::OPTIONS {
         return cors::preflight(&context, body).await;
     }
-    let website = present(&context.gateway, &name).await.map_err(|error| match S3Error::from(error) {
-        refusal if refusal.code == "NoSuchBucket" => S3Error::no_such_bucket(name.as_str()),
-        refusal => refusal,
-    })?;
+    let website =
+        present(&context.gateway, &name).await.map_err(|error| match S3Error::from(error) {
+            refusal if refusal.code == "NoSuchBucket" => S3Error::no_such_bucket(name.as_str()),
+            refusal => refusal,
+        })?;
     let Some(website) = website else {
         let (code, message) = WEBSITE.missing;
         return Err(S3Error::not_found(code, message).with("BucketName", name.as_str()));
     };
     let outcome = show(&context, &website, id).await;
-    *records = bucket_log::records(&context, || format!("WEBSITE.{}.OBJECT", context.parts.method), &outcome);
+    *records = bucket_log::records(
+        &context,
+        || format!("WEBSITE.{}.OBJECT", context.parts.method),
+        &outcome,
+    );
     outcome
 }
 
@@ -128,10 +136,11 @@ async fn show(context: &RequestContext, website: &Website, id: RequestId) -> Out
     let is_folder = key.is_empty() || key.ends_with('/');
     let page = if is_folder { format!("{key}{}", pages.index) } else { key.to_owned() };
     let has_body = context.parts.method != Method::HEAD;
-    let refusal = match read(context, &page, context.headers().clone(), has_body, redirect_of_object).await {
-        Ok(answer) => return Ok(answer),
-        Err(refusal) => refusal,
-    };
+    let refusal =
+        match read(context, &page, context.headers().clone(), has_body, redirect_of_object).await {
+            Ok(answer) => return Ok(answer),
+            Err(refusal) => refusal,
+        };
     if !is_folder && [StatusCode::NOT_FOUND, StatusCode::FORBIDDEN].contains(&refusal.status) {
         let index = format!("{key}/{}", pages.index);
         match read(context, &index, unconditional(context.headers()), false, |_| None).await {
@@ -146,7 +155,8 @@ async fn show(context: &RequestContext, website: &Website, id: RequestId) -> Out
     let Some(error) = pages.error.as_ref().filter(|_| refusal.status.is_client_error()) else {
         return Err(refusal);
     };
-    match read(context, error.as_str(), unconditional(context.headers()), has_body, |_| None).await {
+    match read(context, error.as_str(), unconditional(context.headers()), has_body, |_| None).await
+    {
         Ok(mut answer) => {
             set_error(&mut answer, &refusal);
             Ok(answer)

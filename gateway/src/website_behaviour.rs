@@ -16,7 +16,8 @@ const WEBSITE: &str = "bucket.s3-website.localhost:9000";
 
 /// Sends a browser's request.
 async fn browse(gateway: &Arc<Gateway>, method: &str, host: &str, path: &str) -> Answer {
-    let request = Request::builder().method(method).uri(path).header("host", host).body(()).unwrap();
+    let request =
+        Request::builder().method(method).uri(path).header("host", host).body(()).unwrap();
     Call::new(method, path).send_as(request, gateway).await
 }
 
@@ -24,10 +25,13 @@ async fn browse(gateway: &Arc<Gateway>, method: &str, host: &str, path: &str) ->
 async fn publish(gateway: &Arc<Gateway>, more: &str) {
     assert_eq!(Call::new("PUT", "/bucket").send(gateway).await.verdict(), "200");
     let document = format!(
-        "<WebsiteConfiguration><IndexDocument><Suffix>index.html</Suffix></IndexDocument>{more}</WebsiteConfiguration>"
+        "<WebsiteConfiguration><IndexDocument><Suffix>index.html</Suffix>\
+         </IndexDocument>{more}</WebsiteConfiguration>"
     );
     let length = document.len().to_string();
-    let put = Call::new("PUT", "/bucket?website").header("content-length", &length).body(document.as_bytes());
+    let put = Call::new("PUT", "/bucket?website")
+        .header("content-length", &length)
+        .body(document.as_bytes());
     assert_eq!(put.send(gateway).await.verdict(), "200");
 }
 
@@ -55,13 +59,14 @@ fn shown(answer: &Answer) -> String {
 #[tokio::test]
 async fn visitors_see_pages_folders_and_errors() {
     let (gateway, om) = gateway().await;
-    let rules = "<RoutingRules>\
-        <RoutingRule><Condition><KeyPrefixEquals>old/</KeyPrefixEquals></Condition>\
-        <Redirect><ReplaceKeyPrefixWith>new/</ReplaceKeyPrefixWith></Redirect></RoutingRule>\
-        <RoutingRule><Condition><KeyPrefixEquals>lost/</KeyPrefixEquals>\
-        <HttpErrorCodeReturnedEquals>404</HttpErrorCodeReturnedEquals></Condition>\
-        <Redirect><ReplaceKeyWith>index.html</ReplaceKeyWith><HttpRedirectCode>302</HttpRedirectCode></Redirect></RoutingRule>\
-        </RoutingRules>";
+    let rules = "<RoutingRules><RoutingRule><Condition><KeyPrefixEquals>old/</KeyPrefixEquals>\
+                 </Condition><Redirect><ReplaceKeyPrefixWith>new/</ReplaceKeyPrefixWith>\
+                 </Redirect></RoutingRule><RoutingRule><Condition>\
+                 <KeyPrefixEquals>lost/</KeyPrefixEquals>\
+                 <HttpErrorCodeReturnedEquals>404</HttpErrorCodeReturnedEquals></Condition>\
+                 <Redirect><ReplaceKeyWith>index.html</ReplaceKeyWith>\
+                 <HttpRedirectCode>302</HttpRedirectCode></Redirect></RoutingRule>\
+                 </RoutingRules>";
     publish(&gateway, rules).await;
     for key in [
         "index.html",
@@ -82,7 +87,11 @@ async fn visitors_see_pages_folders_and_errors() {
     // Whoever may not list the bucket does not learn what is absent.
     for (more, absent, lost) in [
         (&[][..], "403 AccessDenied", "403 AccessDenied"),
-        (&["s3:ListBucket"], "404 NoSuchKey", "302 http://bucket.s3-website.localhost:9000/index.html"),
+        (
+            &["s3:ListBucket"],
+            "404 NoSuchKey",
+            "302 http://bucket.s3-website.localhost:9000/index.html",
+        ),
     ] {
         open_to_all(&om, more).await;
         for (path, expected) in [
@@ -124,9 +133,9 @@ async fn a_website_has_its_own_error_page() {
     let page = browse(&gateway, "GET", WEBSITE, "/absent").await;
     let expected = "<li>Key: absent</li>\n<li>RequestId: ";
     assert!(page.body.contains(expected), "{}", page.body);
-    let expected = "</ul>\n<h3>An Error Occurred While Attempting to Retrieve a Custom Error Document</h3>\n<ul>\n\
-        <li>Code: NoSuchKey</li>\n<li>Message: The specified key does not exist.</li>\n<li>Key: error.html</li>\n\
-        </ul>\n<hr/>\n";
+    let expected = "</ul>\n<h3>An Error Occurred While Attempting to Retrieve a Custom Error \
+                    Document</h3>\n<ul>\n<li>Code: NoSuchKey</li>\n<li>Message: The specified \
+                    key does not exist.</li>\n<li>Key: error.html</li>\n</ul>\n<hr/>\n";
     assert!(page.body.contains(expected), "{}", page.body);
 
     let put = Call::new("PUT", "/bucket/error.html")
@@ -160,11 +169,13 @@ async fn a_website_is_no_way_to_the_s3_api() {
             (405, &"MethodNotAllowed".parse().unwrap())
         );
         assert!(
-            answer.body.starts_with("<html>") && answer.body.contains(&format!("<li>Method: {method}</li>"))
+            answer.body.starts_with("<html>")
+                && answer.body.contains(&format!("<li>Method: {method}</li>"))
         );
     }
     assert_eq!(om.take_calls(), [] as [&str; 0]);
-    // A query that would select an operation of S3 selects nothing here, and the owner's signature opens nothing.
+    // A query that would select an operation of S3 selects nothing here, and the owner's signature
+    // opens nothing.
     for uri in ["/?list-type=2", "/?acl", "/key?uploads"] {
         let mut request = Call::new("GET", uri).request();
         request.headers_mut().insert("host", WEBSITE.parse().unwrap());
@@ -193,18 +204,21 @@ async fn what_is_no_website_says_so() {
                 answer.status.as_u16(),
                 answer.headers["x-amz-error-code"].to_str().unwrap()
             );
-            assert_eq!((shown.as_str(), answer.body.is_empty()), (code, method == "HEAD"), "{host}{path}");
+            assert_eq!(
+                (shown.as_str(), answer.body.is_empty()),
+                (code, method == "HEAD"),
+                "{host}{path}"
+            );
             assert_eq!(answer.headers["content-type"], "text/html; charset=utf-8");
         }
     }
     let page = browse(&gateway, "GET", WEBSITE, "/").await;
     let id = page.headers["x-amz-request-id"].to_str().unwrap();
     let expected = format!(
-        "<html>\n<head><title>404 Not Found</title></head>\n<body>\n<h1>404 Not Found</h1>\n<ul>\n\
-         <li>Code: NoSuchWebsiteConfiguration</li>\n\
-         <li>Message: The specified bucket does not have a website configuration</li>\n\
-         <li>BucketName: bucket</li>\n<li>RequestId: {id}</li>\n<li>HostId: ZmVycm96b25l</li>\n</ul>\n\
-         <hr/>\n</body>\n</html>\n"
+        "<html>\n<head><title>404 Not Found</title></head>\n<body>\n<h1>404 Not Found</h1>\n\
+         <ul>\n<li>Code: NoSuchWebsiteConfiguration</li>\n<li>Message: The specified bucket does \
+         not have a website configuration</li>\n<li>BucketName: bucket</li>\n<li>RequestId: \
+         {id}</li>\n<li>HostId: ZmVycm96b25l</li>\n</ul>\n<hr/>\n</body>\n</html>\n"
     );
     assert_eq!(page.body, expected);
 }

@@ -1,4 +1,5 @@
-//! Holds docs/error-codes.md against the codes in the source: each must have a section, and no section may be left over.
+//! Holds docs/error-codes.md against the codes in the source: each must have a section, and no
+//! section may be left over.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
@@ -34,7 +35,9 @@ fn collect(directory: &Path, found: &mut Vec<(String, String)>) {
             let pieces: Vec<&str> =
                 text.split("#[cfg(test)]\nmod tests").next().unwrap().split('"').collect();
             found.extend(
-                pieces.windows(2).map(|pair| (pair[0].split_whitespace().collect(), pair[1].to_owned())),
+                pieces
+                    .windows(2)
+                    .map(|pair| (pair[0].split_whitespace().collect(), pair[1].to_owned())),
             );
         }
     }
@@ -48,20 +51,25 @@ fn every_code_is_explained() {
         collect(&root.join(source), &mut texts);
     }
     let page = fs::read_to_string(root.join("docs/error-codes.md")).unwrap();
-    let explained: BTreeSet<&str> = page.lines().filter_map(|line| line.strip_prefix("### ")).collect();
+    let explained: BTreeSet<&str> =
+        page.lines().filter_map(|line| line.strip_prefix("### ")).collect();
 
     let is_name = |text: &str| {
         text.starts_with(|first: char| first.is_ascii_uppercase())
             && text.contains(|character: char| character.is_ascii_lowercase())
             && text.chars().all(|character| character.is_ascii_alphanumeric())
     };
-    let codes =
-        texts.iter().filter(|(before, text)| is_name(text) && BEFORE.iter().any(|end| before.ends_with(end)));
+    let codes = texts
+        .iter()
+        .filter(|(before, text)| is_name(text) && BEFORE.iter().any(|end| before.ends_with(end)));
     let codes = codes.map(|(_, text)| text.as_str()).filter(|text| !ELEMENTS.contains(text));
     let codes: BTreeSet<&str> = codes.collect();
     assert!(codes.contains("NoSuchKey") && codes.contains("SignatureDoesNotMatch"), "{codes:?}");
     let unexplained: Vec<_> = codes.difference(&explained).collect();
-    assert!(unexplained.is_empty(), "docs/error-codes.md needs a section for each of {unexplained:?}");
+    assert!(
+        unexplained.is_empty(),
+        "docs/error-codes.md needs a section for each of {unexplained:?}"
+    );
 
     let all: BTreeSet<&str> = texts.iter().map(|(_, text)| text.as_str()).collect();
     let unknown: Vec<_> = explained.difference(&all).collect();

@@ -1,7 +1,7 @@
 //! Answers to gateways about buckets, keys and uploads.
 //!
-//! Not here: operators' requests (see `operators`), loans (see `lending`), which replica answers (see
-//! `server`).
+//! Not here: operators' requests (see `operators`), loans (see `lending`), which replica answers
+//! (see `server`).
 
 use client::service::CallError;
 use consensus::ReadView;
@@ -10,8 +10,9 @@ use wire::clock;
 use wire::ids::BucketId;
 use wire::names::BucketName;
 use wire::om::{
-    BucketRef, CheckQuota, CommitKey, DeleteKeys, GetLayout, KeyFound, KeyPage, LAYOUT_PAGE_ENTRIES_MAX,
-    LayoutPage, LookupKey, OmReply, OmRequest, OpenSession, Rejection, RenewTokens, VersionPage,
+    BucketRef, CheckQuota, CommitKey, DeleteKeys, GetLayout, KeyFound, KeyPage,
+    LAYOUT_PAGE_ENTRIES_MAX, LayoutPage, LookupKey, OmReply, OmRequest, OpenSession, Rejection,
+    RenewTokens, VersionPage,
 };
 use wire::segments::Segments;
 use wire::status::{Failure, Status};
@@ -21,8 +22,8 @@ use crate::leases::LeaderMemory;
 use crate::schema::{PART, PartRow, UsageRow, part_row_key};
 use crate::server::{Om, unexpected};
 use crate::state::{
-    Bucket, Reply, RowsExt, Stop, block, bucket, bucket_config, layout, listing, lock, multipart, usage,
-    version, version_listing,
+    Bucket, Reply, RowsExt, Stop, block, bucket, bucket_config, layout, listing, lock, multipart,
+    usage, version, version_listing,
 };
 
 /// Maximum number of rows that a listing reads without a blocking thread. This takes about 0.2 ms.
@@ -47,17 +48,21 @@ impl Om {
         }
         if wire::planted::lock_checked_early() {
             let view = self.view().await?;
-            let bucket = check_bucket(&view, &request.bucket).map_err(|stop| self.stop_error(stop))?;
+            let bucket =
+                check_bucket(&view, &request.bucket).map_err(|stop| self.stop_error(stop))?;
             for ((key, _), version) in request.keys.iter().zip(&request.versions) {
                 let Some(version) = version else { continue };
-                if let Ok((_, row)) = version::object(view.as_ref(), &bucket, key, Some(version.name)) {
+                if let Ok((_, row)) =
+                    version::object(view.as_ref(), &bucket, key, Some(version.name))
+                {
                     let settings = &row.rest.state.settings;
                     lock::decide_removal(settings, clock::now_ms(), version.bypasses_governance)?;
                 }
             }
         }
         // In a versioned bucket a deletion frees nothing, unless it names versions.
-        let is_freeing = !request.versions.is_empty() || !self.is_versioned(&request.bucket.name)?;
+        let is_freeing =
+            !request.versions.is_empty() || !self.is_versioned(&request.bucket.name)?;
         if is_freeing { self.propose_freeing(request).await } else { self.propose(request).await }
     }
 
@@ -70,7 +75,11 @@ impl Om {
         }
     }
 
-    async fn lookup_key(&self, memory: &LeaderMemory, request: LookupKey) -> Result<KeyFound, CallError> {
+    async fn lookup_key(
+        &self,
+        memory: &LeaderMemory,
+        request: LookupKey,
+    ) -> Result<KeyFound, CallError> {
         let view = self.view().await?;
         let bucket = check_bucket(&view, &request.bucket).map_err(|stop| self.stop_error(stop))?;
         let found = version::object(view.as_ref(), &bucket, &request.key, request.version);
@@ -96,14 +105,23 @@ impl Om {
         Ok(KeyFound { info, layout, read_index })
     }
 
-    async fn get_layout(&self, memory: &LeaderMemory, request: GetLayout) -> Result<LayoutPage, CallError> {
+    async fn get_layout(
+        &self,
+        memory: &LeaderMemory,
+        request: GetLayout,
+    ) -> Result<LayoutPage, CallError> {
         let view = self.view().await?;
-        // Permission was checked when the read began. Later changes, for example of the bucket's tags, must
-        // not interrupt it.
-        let page =
-            layout::layout_page(view.as_ref(), request.write_id, request.from, LAYOUT_PAGE_ENTRIES_MAX);
+        // Permission was checked when the read began. Later changes, for example of the bucket's
+        // tags, must not interrupt it.
+        let page = layout::layout_page(
+            view.as_ref(),
+            request.write_id,
+            request.from,
+            LAYOUT_PAGE_ENTRIES_MAX,
+        );
         drop(view);
-        let (start, entries) = page.map_err(|error| self.store_error(&error))?.ok_or(Rejection::NoSuchKey)?;
+        let (start, entries) =
+            page.map_err(|error| self.store_error(&error))?.ok_or(Rejection::NoSuchKey)?;
         layout_page(memory, start, entries).await
     }
 
@@ -114,10 +132,14 @@ impl Om {
     ) -> Result<Vec<BlockToken>, CallError> {
         let view = self.view().await?;
         for (id, length) in &request.blocks {
-            // A freed block gets no new token, because the datanodes may delete it soon after the old token
-            // has expired.
-            if !block::lives(view.as_ref(), *id, *length).map_err(|error| self.store_error(&error))? {
-                return Err(Failure::new(Status::NotFound, format!("block {id} lives no more")).into());
+            // A freed block gets no new token, because the datanodes may delete it soon after the
+            // old token has expired.
+            if !block::lives(view.as_ref(), *id, *length)
+                .map_err(|error| self.store_error(&error))?
+            {
+                return Err(
+                    Failure::new(Status::NotFound, format!("block {id} lives no more")).into()
+                );
             }
         }
         drop(view);
@@ -133,7 +155,8 @@ impl Om {
         use OmRequest as Q;
         match request {
             Q::OpenSession(request) => {
-                // This must work on a full disk, because a gateway cannot delete anything without a session.
+                // This must work on a full disk, because a gateway cannot delete anything without a
+                // session.
                 let OpenSession { nonce, gateway } = request;
                 match self.propose_freeing(command::OpenSession { nonce, gateway }).await? {
                     Reply::Session(session) => {
@@ -143,7 +166,9 @@ impl Om {
                     _ => Err(unexpected()),
                 }
             }
-            Q::RenewSession(request) => self.renew(memory, request).await.map(OmReply::RenewSession),
+            Q::RenewSession(request) => {
+                self.renew(memory, request).await.map(OmReply::RenewSession)
+            }
             Q::EndSession(request) => {
                 self.propose_freeing(command::EndSession { session: request.session }).await?;
                 Ok(OmReply::EndSession(()))
@@ -161,12 +186,16 @@ impl Om {
                 drop(self.view().await?);
                 Ok(OmReply::RefreshLocations(memory.ask_locations(&request.containers).await?))
             }
-            Q::RenewTokens(request) => self.renew_tokens(memory, &request).await.map(OmReply::RenewTokens),
+            Q::RenewTokens(request) => {
+                self.renew_tokens(memory, &request).await.map(OmReply::RenewTokens)
+            }
             Q::PutUser(request) => self.put_user(request).await.map(OmReply::PutUser),
             Q::RetainAccessKeys(request) => {
                 self.retain_access_keys(request).await.map(OmReply::RetainAccessKeys)
             }
-            Q::GetSigningKey(request) => self.signing_key(request).await.map(OmReply::GetSigningKey),
+            Q::GetSigningKey(request) => {
+                self.signing_key(request).await.map(OmReply::GetSigningKey)
+            }
             Q::SignV2(request) => self.sign_v2(request).await.map(OmReply::SignV2),
             Q::FindUsers(request) => self.find_users(request).await.map(OmReply::FindUsers),
             Q::SealDataKey(request) => self.seal_data_key(request).await.map(OmReply::SealDataKey),
@@ -282,7 +311,9 @@ impl Om {
                 let view = self.view().await?;
                 let bucket = check(&view, &request.bucket).map_err(|stop| self.stop_error(stop))?;
                 let row = multipart::get(view.as_ref(), bucket, &request.key, request.upload);
-                Ok(OmReply::GetUpload(row.map_err(|stop| self.stop_error(stop))?.info(request.upload)))
+                Ok(OmReply::GetUpload(
+                    row.map_err(|stop| self.stop_error(stop))?.info(request.upload),
+                ))
             }
             Q::CommitPart(request) => match self.propose(request).await? {
                 Reply::Committed(committed) => Ok(OmReply::CommitPart(committed)),
@@ -331,7 +362,8 @@ async fn layout_page(
     entries: Vec<BlockEntry>,
 ) -> Result<LayoutPage, CallError> {
     memory.wait_token_keys().await?;
-    let tokens = memory.read_tokens(entries.iter().map(|entry| (entry.block, entry.block_length)))?;
+    let tokens =
+        memory.read_tokens(entries.iter().map(|entry| (entry.block, entry.block_length)))?;
     let locations = memory.locate(&entries).await?;
     Ok(LayoutPage { start, entries, tokens, locations })
 }
@@ -348,8 +380,11 @@ fn check_quota(view: &ReadView, request: &CheckQuota) -> Result<(), Stop> {
     };
 
     let keys = i64::from(request.key.is_some() && old_size.is_none());
-    let delta =
-        UsageRow { keys, bytes: request.bytes as i64 - old_size.unwrap_or(0) as i64, ..UsageRow::default() };
+    let delta = UsageRow {
+        keys,
+        bytes: request.bytes as i64 - old_size.unwrap_or(0) as i64,
+        ..UsageRow::default()
+    };
     usage::check_bounds(view, &bucket, delta, |row_key| usage::read(view, row_key))
 }
 

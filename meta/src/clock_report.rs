@@ -1,8 +1,9 @@
-//! Tells operators which times disagree with the leader's clock, and whether anything waits for a confirmation.
+//! Tells operators which times disagree with the leader's clock, and whether anything waits for a
+//! confirmation.
 //!
-//! A single server that was off for the night does not believe its clock. That deserves a warning only if a retention
-//! has ended or a lifecycle rule has become due in the time that is in doubt. The search for one is bounded, and if it
-//! does not finish, it assumes that there is one.
+//! A single server that was off for the night does not believe its clock. That deserves a warning
+//! only if a retention has ended or a lifecycle rule has become due in the time that is in doubt.
+//! The search for one is bounded, and if it does not finish, it assumes that there is one.
 //!
 //! Not here: the words of the warnings (admin).
 
@@ -19,7 +20,8 @@ use wire::operator::ClockReport;
 use crate::config::OmConfig;
 use crate::lock_clock::LockClock;
 use crate::schema::{
-    BUCKET, BucketRow, ClockRow, KEY, KeyRow, META, META_CLOCK, SearchPlace, VERSION, VersionRow, decode,
+    BUCKET, BucketRow, ClockRow, KEY, KeyRow, META, META_CLOCK, SearchPlace, VERSION, VersionRow,
+    decode,
 };
 use crate::state::lifecycle::Search;
 use crate::state::{RowsExt, bucket_config, end_of};
@@ -41,10 +43,12 @@ pub(crate) fn report(
         row => row?.unwrap_or_default().times(),
     };
 
-    let if_later =
-        |time_ms: UnixMs| (time_ms.saturating_sub(stamp.wall_ms) > CLOCK_SKEW_MS).then_some(time_ms);
-    let retains =
-        |bucket: BucketRow| Ok(bucket.settings.lock.is_some_and(|lock| lock.default_retention.is_some()));
+    let if_later = |time_ms: UnixMs| {
+        (time_ms.saturating_sub(stamp.wall_ms) > CLOCK_SKEW_MS).then_some(time_ms)
+    };
+    let retains = |bucket: BucketRow| {
+        Ok(bucket.settings.lock.is_some_and(|lock| lock.default_retention.is_some()))
+    };
     let retention_ms = match if_later(floors.retention_ms) {
         Some(retention_ms) if any_bucket(view, retains)? => Some(retention_ms),
         _ => None,
@@ -66,7 +70,8 @@ pub(crate) fn awaits_confirmation(
     clock: ClockReport,
 ) -> Result<bool, StoreError> {
     let Some(judged_ms) = clock.judged_ms else { return Ok(false) };
-    let mut search = DueSearch { view, config, judged_ms, now_ms: clock.now_ms, rows_left: ROWS_MAX };
+    let mut search =
+        DueSearch { view, config, judged_ms, now_ms: clock.now_ms, rows_left: ROWS_MAX };
     any_bucket(view, |BucketRow { id, settings, .. }| {
         Ok((settings.lock.is_some() && search.finds_retention(id)?)
             || (settings.documents.contains(&LIFECYCLE) && search.finds_rule(id)?))

@@ -1,9 +1,11 @@
 //! The commands in the Raft log. Their encoding is a stable format (docs/formats/om.md).
 //!
-//! A command is one byte for its kind, then a MessagePack array of the proposer's clock, the body and [`Floors`].
-//! Kinds are appended and never renumbered. New fields are appended to a body and have a default.
+//! A command is one byte for its kind, then a MessagePack array of the proposer's clock, the body
+//! and [`Floors`]. Kinds are appended and never renumbered. New fields are appended to a body and
+//! have a default.
 //!
-//! Apply sees neither random numbers nor settings, so the command contains all that its decisions depend on.
+//! Apply sees neither random numbers nor settings, so the command contains all that its decisions
+//! depend on.
 //!
 //! Not here: what a command does (see `state`).
 
@@ -13,18 +15,20 @@ use serde_bytes::ByteBuf;
 use wire::block::Replication;
 use wire::clock::UnixMs;
 use wire::host::HostPort;
-use wire::ids::{BlockId, BucketId, ContainerId, LeaseId, LocalId, SessionId, VersionOrder, WriteId};
+use wire::ids::{
+    BlockId, BucketId, ContainerId, LeaseId, LocalId, SessionId, VersionOrder, WriteId,
+};
 use wire::message_pack;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    AbortUpload, BucketRef, ChangeSettings, CommitKey, CommitPart, CompleteUpload, CopyKey, CreateBucket,
-    CreateUpload, DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion, EncryptionKeyChange,
-    KeyOrigin, PutBucketConfig, ReleaseBlocks, SetBucketVersioning, SetObjectLock, StorageClass, UserInfo,
-    VersionName, WriteCondition, WriteContext,
+    AbortUpload, BucketRef, ChangeSettings, CommitKey, CommitPart, CompleteUpload, CopyKey,
+    CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion,
+    EncryptionKeyChange, KeyOrigin, PutBucketConfig, ReleaseBlocks, SetBucketVersioning,
+    SetObjectLock, StorageClass, UserInfo, VersionName, WriteCondition, WriteContext,
 };
 use wire::operator::{
-    ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, PauseLifecycle,
-    SetBucketQuota, SetDefaultReplication, SetVolume,
+    ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
+    PauseLifecycle, SetBucketQuota, SetDefaultReplication, SetVolume,
 };
 use wire::scm::Lease;
 
@@ -46,7 +50,8 @@ impl Stamp {
     }
 }
 
-/// Times that the proposer believes to have passed, whatever a wall clock says. Zero if it names none.
+/// Times that the proposer believes to have passed, whatever a wall clock says. Zero if it names
+/// none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Floors {
     /// Neither this command nor a later one is dated earlier.
@@ -166,8 +171,8 @@ pub(crate) struct RetireContainer {
     pub(crate) container: ContainerId,
 }
 
-/// Delete what is damaged of a key. The command says what is damaged, because apply must not depend on what
-/// only this replica cannot read.
+/// Delete what is damaged of a key. The command says what is damaged, because apply must not depend
+/// on what only this replica cannot read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DropDamagedKey {
     /// The bucket in volume `s3v`. Links are followed.

@@ -28,9 +28,10 @@ pub struct OmConfig {
     pub cache_bytes: usize,
     /// Size of a log segment. There are at least two segments.
     pub log_segment_bytes: u64,
-    /// How long freed blocks stay readable, for readers that still hold their list. It should be more than
-    /// the life of a token (30 min) plus clock skew. While space is short, the default is shortened to that
-    /// time. Any other value is kept, because somebody may rely on it to restore a backup.
+    /// How long freed blocks stay readable, for readers that still hold their list. It should be
+    /// more than the life of a token (30 min) plus clock skew. While space is short, the default is
+    /// shortened to that time. Any other value is kept, because somebody may rely on it to restore
+    /// a backup.
     pub delete_grace_ms: u64,
     /// The age at which a loan ends. The default of 7 days is Ozone's for open keys.
     pub open_key_expire_after_ms: u64,
@@ -50,11 +51,12 @@ pub struct OmConfig {
     pub retire_interval_ms: u64,
     /// The length of a day in lifecycle rules. Only tests shorten it.
     pub lifecycle_day: Day,
-    /// The storage classes whose objects have one replica, as gateways know them. Lifecycle rules move objects from one of them
-    /// only to another, because nothing would make the replicas that other classes promise.
+    /// The storage classes whose objects have one replica, as gateways know them. Lifecycle rules
+    /// move objects from one of them only to another, because nothing would make the replicas that
+    /// other classes promise.
     pub single_replica_classes: Vec<StorageClass>,
-    /// Replication of new keys, until the state names one. The first leader of a cluster logs this value
-    /// once. Afterwards operators change it with `SetDefaultReplication`.
+    /// Replication of new keys, until the state names one. The first leader of a cluster logs this
+    /// value once. Afterwards operators change it with `SetDefaultReplication`.
     pub default_replication: Replication,
     /// Maximum size of a block, which write tokens state. Several blocks must fit into a container.
     pub block_bytes_max: u64,
@@ -71,7 +73,8 @@ impl OmConfig {
             place: consensus::Place::default(),
             cluster_id,
             cluster_key,
-            // Small, so that an idle OM uses little memory. The page cache of the machine holds the rest.
+            // Small, so that an idle OM uses little memory. The page cache of the machine holds the
+            // rest.
             cache_bytes: 32 << 20,
             log_segment_bytes: 64 << 20,
             delete_grace_ms: DELETE_GRACE_DEFAULT_MS,

@@ -1,6 +1,8 @@
-//! The built-in key service: seals and opens data keys for gateways, and manages the encryption keys.
+//! The built-in key service: seals and opens data keys for gateways, and manages the encryption
+//! keys.
 //!
-//! Not here: encryption of objects (gateway), sealing itself (see `seal`), rows (see `state::encryption_key`).
+//! Not here: encryption of objects (gateway), sealing itself (see `seal`), rows (see
+//! `state::encryption_key`).
 
 use client::service::CallError;
 use serde_bytes::ByteBuf;
@@ -19,8 +21,11 @@ impl Om {
     pub(crate) async fn seal_data_key(&self, request: SealDataKey) -> Result<ByteBuf, CallError> {
         let SealDataKey { key, data_key } = request;
         let row = match self.encryption_key(&key).await {
-            Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(_))) if key == CLUSTER_ENCRYPTION_KEY => {
-                let create = ChangeEncryptionKey { key: key.clone(), change: EncryptionKeyChange::Create };
+            Err(CallError::Rejected(Rejection::NoSuchEncryptionKey(_)))
+                if key == CLUSTER_ENCRYPTION_KEY =>
+            {
+                let create =
+                    ChangeEncryptionKey { key: key.clone(), change: EncryptionKeyChange::Create };
                 match self.change_encryption_key(create).await {
                     // Another request may have been faster.
                     Ok(()) | Err(CallError::Rejected(Rejection::EncryptionKeyExists(_))) => {}
@@ -31,8 +36,12 @@ impl Om {
             row => row?,
         };
         let place = row.versions.len() - 1;
-        let sealed =
-            self.sealer().seal_data_key(&key, &row.versions[place], &data_key, wire::random::array());
+        let sealed = self.sealer().seal_data_key(
+            &key,
+            &row.versions[place],
+            &data_key,
+            wire::random::array(),
+        );
         let mut answer = (place as u32).to_be_bytes().to_vec();
         answer.extend(sealed.ok_or_else(foreign)?);
         Ok(ByteBuf::from(answer))
@@ -43,12 +52,16 @@ impl Om {
         let version = request.sealed.split_first_chunk().and_then(|(place, sealed)| {
             Some((row.versions.get(u32::from_be_bytes(*place) as usize)?, sealed))
         });
-        let unknown = || Failure::new(Status::Internal, "a data key was not sealed by its encryption key");
+        let unknown =
+            || Failure::new(Status::Internal, "a data key was not sealed by its encryption key");
         let (version, sealed) = version.ok_or_else(unknown)?;
         Ok(self.sealer().open_data_key(&request.key, version, sealed).ok_or_else(foreign)?)
     }
 
-    pub(crate) async fn change_encryption_key(&self, request: ChangeEncryptionKey) -> Result<(), CallError> {
+    pub(crate) async fn change_encryption_key(
+        &self,
+        request: ChangeEncryptionKey,
+    ) -> Result<(), CallError> {
         let ChangeEncryptionKey { key, change } = request;
         let sealed = match change {
             EncryptionKeyChange::Create | EncryptionKeyChange::Rotate => {
@@ -62,8 +75,9 @@ impl Om {
     pub(crate) async fn list_encryption_keys(&self) -> Result<Vec<EncryptionKeyInfo>, CallError> {
         let view = self.view().await?;
         let rows = encryption_key::list(view.as_ref()).map_err(|error| self.store_error(&error))?;
-        let created_ms =
-            |version: Option<&EncryptionKeyVersion>| version.map_or(0, |version| version.created_ms);
+        let created_ms = |version: Option<&EncryptionKeyVersion>| {
+            version.map_or(0, |version| version.created_ms)
+        };
         let info = |(key, row): (String, EncryptionKeyRow)| EncryptionKeyInfo {
             created_ms: created_ms(row.versions.first()),
             is_enabled: row.is_enabled,

@@ -1,4 +1,5 @@
-//! The errors of this crate: why OM could not be opened, and how errors of consensus become replies.
+//! The errors of this crate: why OM could not be opened, and how errors of consensus become
+//! replies.
 
 use client::service::CallError;
 use consensus::{OpenError, ProposeError, StoreError};
@@ -16,7 +17,8 @@ pub enum OmError {
     Died,
 }
 
-/// Converts the error of a proposal into what the caller sees. The server adds the leader's address.
+/// Converts the error of a proposal into what the caller sees. The server adds the leader's
+/// address.
 pub(crate) fn of_propose(error: &ProposeError) -> CallError {
     let status = match error {
         ProposeError::NotLeader { .. } => Status::NotLeader,
@@ -47,7 +49,8 @@ pub(crate) fn of_store(error: &StoreError) -> CallError {
     }
 }
 
-/// Converts an error into a failure. Workers use it, because their commands are not expected to be rejected.
+/// Converts an error into a failure. Workers use it, because their commands are not expected to be
+/// rejected.
 pub(crate) fn failure_of(error: CallError) -> Failure {
     match error {
         CallError::Failed(failure) => failure,

@@ -1,5 +1,5 @@
-//! Shows rows and commands as text, for people who examine a damaged directory and for the tests of the
-//! formats.
+//! Shows rows and commands as text, for people who examine a damaged directory and for the tests of
+//! the formats.
 //!
 //! Not here: opening files (consensus), printing (cli).
 
@@ -30,11 +30,15 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::META if row_key == schema::META_DEFAULTS => {
             text::<schema::DefaultsRow>(table, row_key, value)
         }
-        schema::META if row_key == schema::META_VERSION_ID_KEY => text::<VersionIdKey>(table, row_key, value),
+        schema::META if row_key == schema::META_VERSION_ID_KEY => {
+            text::<VersionIdKey>(table, row_key, value)
+        }
         schema::META if row_key == schema::META_LIFECYCLE => {
             text::<schema::LifecycleRow>(table, row_key, value)
         }
-        schema::META if row_key == schema::META_CLOCK => text::<schema::ClockRow>(table, row_key, value),
+        schema::META if row_key == schema::META_CLOCK => {
+            text::<schema::ClockRow>(table, row_key, value)
+        }
         schema::META => text::<u64>(table, row_key, value),
         schema::VOLUME => text::<schema::VolumeRow>(table, row_key, value),
         schema::BUCKET => text::<schema::BucketRow>(table, row_key, value),
@@ -65,7 +69,9 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
         schema::LOAN => text::<schema::LoanRow>(table, row_key, value),
         schema::DELETED => text::<schema::DeletedRow>(table, row_key, value),
         schema::WORK => text::<schema::WorkRow>(table, row_key, value),
-        schema::ACCESS if row_key.starts_with(b"user\0") => text::<schema::UserRow>(table, row_key, value),
+        schema::ACCESS if row_key.starts_with(b"user\0") => {
+            text::<schema::UserRow>(table, row_key, value)
+        }
         // The secrets are encrypted, so the rows are safe to print.
         schema::ACCESS if row_key.starts_with(b"encryption\0") => {
             text::<schema::EncryptionKeyRow>(table, row_key, value)
@@ -75,8 +81,8 @@ pub fn row(table: &str, row_key: &[u8], value: &[u8]) -> Option<String> {
     }
 }
 
-/// Returns a logged command as text: the proposer's clock and the body. None if this version does not know
-/// it.
+/// Returns a logged command as text: the proposer's clock and the body. None if this version does
+/// not know it.
 pub fn command(bytes: &[u8]) -> Option<String> {
     let (stamp, command) = Command::decode(bytes)?;
     let floors = stamp.floors.map(|floors| format!(", {floors:?}")).unwrap_or_default();

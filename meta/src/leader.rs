@@ -1,9 +1,10 @@
 //! Starts and stops the leader's work with each term of leadership.
 //!
-//! A term begins with an empty `LeaderMemory` and new workers. When it ends, the workers are aborted. They
-//! may stop between any two steps, because every step is either a logged command, which apply completes, or a
-//! call to SCM that gets the same answer when it is repeated (see `worker`). A command that a leader proposed
-//! in its term is in the log before all entries of later terms, or not at all.
+//! A term begins with an empty `LeaderMemory` and new workers. When it ends, the workers are
+//! aborted. They may stop between any two steps, because every step is either a logged command,
+//! which apply completes, or a call to SCM that gets the same answer when it is repeated (see
+//! `worker`). A command that a leader proposed in its term is in the log before all entries of
+//! later terms, or not at all.
 //!
 //! Not here: who leads, and when a term begins and ends (consensus).
 
@@ -13,8 +14,8 @@ use consensus::Terms;
 
 use crate::server::Om;
 
-/// Starts and stops the workers as leadership comes and goes. Returns when it is told to stop or this OM is
-/// dropped.
+/// Starts and stops the workers as leadership comes and goes. Returns when it is told to stop or
+/// this OM is dropped.
 pub(crate) async fn follow(om: Weak<Om>, mut terms: Terms) {
     while let Some(term) = terms.begun().await {
         let Some(leading) = om.upgrade() else { return };
@@ -23,7 +24,8 @@ pub(crate) async fn follow(om: Weak<Om>, mut terms: Terms) {
         drop(leading);
         tracing::info!(term, "om leads");
         let goes_on = terms.ended(term).await;
-        // If this OM was dropped, its workers end by themselves, because they hold only a weak reference.
+        // If this OM was dropped, its workers end by themselves, because they hold only a weak
+        // reference.
         let Some(led) = om.upgrade() else { return };
         led.workers().stop().await;
         if !goes_on {
@@ -46,7 +48,9 @@ mod tests {
     use tempfile::TempDir;
     use wire::block::{DatanodeAddress, Pipeline, Replication, TokenKey};
     use wire::ids::{ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId};
-    use wire::om::{CreateBucket, GetBucket, OmCall, OpenSession, RenewSession, TakeLoan, WriteContext};
+    use wire::om::{
+        CreateBucket, GetBucket, OmCall, OpenSession, RenewSession, TakeLoan, WriteContext,
+    };
     use wire::operator::GetGroup;
     use wire::scm::{Lease, LeasesSynced, ScmReply, ScmRequest};
     use wire::status::{Failure, Status};
@@ -68,7 +72,8 @@ mod tests {
             match request {
                 ScmRequest::SyncLeases(request) => {
                     self.synced.lock().push(request.held);
-                    let token_keys = vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }];
+                    let token_keys =
+                        vec![TokenKey { id: 1, secret: [5; 32], expires_ms: u64::MAX }];
                     let (end, unknown_to_om) = (Vec::new(), Vec::new());
                     Ok(ScmReply::SyncLeases(LeasesSynced {
                         end,
@@ -79,8 +84,10 @@ mod tests {
                     }))
                 }
                 ScmRequest::GrantLease(request) => {
-                    let members = vec![DatanodeAddress { id: DatanodeId::default(), address: None }];
-                    let pipeline = Pipeline { id: PipelineId(1), replication: request.replication, members };
+                    let members =
+                        vec![DatanodeAddress { id: DatanodeId::default(), address: None }];
+                    let pipeline =
+                        Pipeline { id: PipelineId(1), replication: request.replication, members };
                     Ok(ScmReply::GrantLease(Lease {
                         id: LeaseId(1),
                         container: ContainerId(1),
@@ -130,10 +137,12 @@ mod tests {
             log_segment_bytes: config.log_segment_bytes,
             ..GroupConfig::new("om", config.disk.clone(), config.cluster_id.0)
         };
-        let opened = platform::task::spawn_blocking(|| Group::open(group_config, OmState::default()));
+        let opened =
+            platform::task::spawn_blocking(|| Group::open(group_config, OmState::default()));
         let group = opened.await.unwrap().unwrap();
         group.wait_leader().await.unwrap();
-        let (sender, leadership) = watch::channel(Leadership { term: 1, is_leading: false, leader: Some(2) });
+        let (sender, leadership) =
+            watch::channel(Leadership { term: 1, is_leading: false, leader: Some(2) });
         (Om::start(config, scm, group, leadership), sender)
     }
 
@@ -143,7 +152,10 @@ mod tests {
         let scm = Arc::new(Scm::default());
         let (om, leadership) = open(&dir, scm.clone()).await;
         let nonce = [9; 16];
-        assert!(is_refused(&call(&om, OpenSession { nonce, gateway: None }).await), "it does not lead");
+        assert!(
+            is_refused(&call(&om, OpenSession { nonce, gateway: None }).await),
+            "it does not lead"
+        );
         assert!(call(&om, GetGroup {}).await.is_ok(), "every replica tells of the group");
         assert!(scm.synced.lock().is_empty(), "who does not lead does no work");
 
@@ -177,7 +189,8 @@ mod tests {
         ));
         assert!(is_refused(&call(&om, RenewSession { session, acknowledged: 0 }).await));
         // Once the workers have ended, nothing asks SCM any more.
-        until("nobody but the test holds the term's memory", || Arc::strong_count(&first) == 2).await;
+        until("nobody but the test holds the term's memory", || Arc::strong_count(&first) == 2)
+            .await;
         let before = scm.synced.lock().len();
 
         leadership.send_replace(Leadership { term: 4, is_leading: true, leader: Some(1) });
@@ -186,8 +199,8 @@ mod tests {
         assert!(!Arc::ptr_eq(&first, &om.memory_of(4)));
         // A late look at the earlier term changes nothing.
         assert!(Arc::ptr_eq(&om.memory_of(2), &om.memory_of(4)));
-        // Repeated calls get the same answers as from the former leader. Its loan can be committed under this
-        // one.
+        // Repeated calls get the same answers as from the former leader. Its loan can be committed
+        // under this one.
         assert_eq!(call(&om, create).await.unwrap(), made);
         assert_eq!(call(&om, take).await.unwrap().first, loan.first);
         assert_eq!(call(&om, OpenSession { nonce, gateway: None }).await.unwrap(), session);
@@ -199,8 +212,8 @@ mod tests {
 
     #[tokio::test]
     async fn workers_of_two_leaders_at_once_harm_nothing() {
-        // A deposed leader that has not noticed it keeps working with its own memory, beside the workers of
-        // the next one.
+        // A deposed leader that has not noticed it keeps working with its own memory, beside the
+        // workers of the next one.
         let dir = TempDir::new().unwrap();
         let scm = Arc::new(Scm::default());
         let (om, leadership) = open(&dir, scm.clone()).await;

@@ -1,8 +1,8 @@
-//! What the leader keeps in memory and not in rows: token keys, locations of containers, which leases are
-//! needed, and when each session was last heard of.
+//! What the leader keeps in memory and not in rows: token keys, locations of containers, which
+//! leases are needed, and when each session was last heard of.
 //!
-//! This memory is empty at the start of every term, and SCM and the gateways fill it again. Ids are never
-//! handed out from here.
+//! This memory is empty at the start of every term, and SCM and the gateways fill it again. Ids are
+//! never handed out from here.
 //!
 //! Not here: when a term begins (see `leader`).
 
@@ -16,8 +16,8 @@ use parking_lot::{Mutex, RwLock};
 use platform::watch;
 use tokio::sync::Notify;
 use wire::block::{
-    BlockClaim, BlockEntry, BlockOperation, BlockToken, ContainerLocation, ReplicaLocation, Replication,
-    TokenKey,
+    BlockClaim, BlockEntry, BlockOperation, BlockToken, ContainerLocation, ReplicaLocation,
+    Replication, TokenKey,
 };
 use wire::clock;
 use wire::ids::{BlockId, ContainerId, Generation, LeaseId, SessionId};
@@ -30,8 +30,8 @@ use crate::schema::LeaseRow;
 use crate::state::Lent;
 use crate::worker::{Ages, LifecycleMemory, Place};
 
-/// How long a location from SCM is trusted. Replicas move when nodes fail. A reader that finds none of them
-/// has the location looked up again.
+/// How long a location from SCM is trusted. Replicas move when nodes fail. A reader that finds none
+/// of them has the location looked up again.
 const LOCATION_LIFE_MS: u64 = 10_000;
 /// How long a call to SCM may take.
 const SCM_DEADLINE: Duration = Duration::from_secs(10);
@@ -45,8 +45,8 @@ const TOKEN_KEYS_WAIT: Duration = Duration::from_secs(2);
 const DAMAGED_ROWS_MAX: usize = 10_000;
 /// How long a container is avoided. After this time it has left OPEN.
 const AVOID_MS: u64 = 60_000;
-/// How long SCM is not asked again after it had no lease that avoids the failed datanodes. By then it has
-/// declared them dead, or they are back.
+/// How long SCM is not asked again after it had no lease that avoids the failed datanodes. By then
+/// it has declared them dead, or they are back.
 const AROUND_PAUSE_MS: u64 = 2000;
 /// A token key should stay valid for at least this long, so that it outlives two tokens.
 const KEY_LIFE_LEFT_MS: u64 = 2 * BLOCK_TOKEN_LIFE_MS;
@@ -64,12 +64,14 @@ pub(crate) struct LeaderMemory {
     demand: Mutex<Demand>,
     /// When each session was last heard of, in steady milliseconds.
     heard: Mutex<BTreeMap<SessionId, u64>>,
-    /// Locked while leases are compared with SCM, and while a lease is granted and logged. Otherwise the
-    /// comparison could find a lease that is granted but not logged yet, and return it.
+    /// Locked while leases are compared with SCM, and while a lease is granted and logged.
+    /// Otherwise the comparison could find a lease that is granted but not logged yet, and return
+    /// it.
     pub(crate) leasing: tokio::sync::Mutex<()>,
     /// The last container that the search for empty containers has looked at.
     retire_after: Mutex<ContainerId>,
-    /// Rows that are damaged, and rows that a worker skips in this term because they need a damaged one.
+    /// Rows that are damaged, and rows that a worker skips in this term because they need a damaged
+    /// one.
     damaged: Mutex<BTreeSet<(&'static str, Vec<u8>)>>,
     /// Where the inspection of all rows continues.
     inspected: Mutex<Place>,
@@ -98,7 +100,8 @@ struct Demand {
     configured: BTreeSet<Replication>,
     /// Until when containers are avoided, in steady milliseconds.
     avoid: BTreeMap<ContainerId, u64>,
-    /// Until when SCM is not asked again for a lease that avoids failed datanodes, in steady milliseconds.
+    /// Until when SCM is not asked again for a lease that avoids failed datanodes, in steady
+    /// milliseconds.
     around_paused: BTreeMap<Replication, u64>,
     /// Request numbers of grants that are not logged yet. A repeated request has the same number.
     grants: BTreeMap<Replication, u64>,
@@ -109,8 +112,8 @@ struct Demand {
 impl Demand {
     fn expect(&mut self, replication: Replication) {
         let before = self.expected.replace(replication).filter(|before| *before != replication);
-        // Hold no more leases of the former type. Otherwise an unused container with one replica stays open,
-        // and is reported missing when its node is lost.
+        // Hold no more leases of the former type. Otherwise an unused container with one replica
+        // stays open, and is reported missing when its node is lost.
         if let Some(before) = before
             && !self.configured.contains(&before)
         {
@@ -161,9 +164,13 @@ impl LeaderMemory {
         self.heard.lock().insert(session, steady_ms());
     }
 
-    /// Returns the sessions that were silent for too long. For a session that this leader has not heard of,
-    /// the silence starts now.
-    pub(crate) fn silent_sessions(&self, sessions: &[SessionId], silence_ms: u64) -> Vec<SessionId> {
+    /// Returns the sessions that were silent for too long. For a session that this leader has not
+    /// heard of, the silence starts now.
+    pub(crate) fn silent_sessions(
+        &self,
+        sessions: &[SessionId],
+        silence_ms: u64,
+    ) -> Vec<SessionId> {
         let now_ms = steady_ms();
         let mut heard = self.heard.lock();
         let in_state: BTreeSet<SessionId> = sessions.iter().copied().collect();
@@ -190,7 +197,8 @@ impl LeaderMemory {
         self.demand.lock().around_paused.get(&replication).is_none_or(|until| *until <= steady_ms())
     }
 
-    /// Records that SCM had no lease that avoids failed datanodes, so that it is not asked again for a while.
+    /// Records that SCM had no lease that avoids failed datanodes, so that it is not asked again
+    /// for a while.
     pub(crate) fn pause_around(&self, replication: Replication) {
         self.demand.lock().around_paused.insert(replication, steady_ms() + AROUND_PAUSE_MS);
     }
@@ -205,8 +213,8 @@ impl LeaderMemory {
         *self.retire_after.lock() = container;
     }
 
-    /// Records that a damaged row is skipped in this term. Returns false if it was recorded before, or if
-    /// there are too many such rows.
+    /// Records that a damaged row is skipped in this term. Returns false if it was recorded before,
+    /// or if there are too many such rows.
     pub(crate) fn give_up(&self, table: &'static str, row_key: &[u8]) -> bool {
         let mut damaged = self.damaged.lock();
         damaged.len() < DAMAGED_ROWS_MAX && damaged.insert((table, row_key.to_vec()))
@@ -244,20 +252,24 @@ impl LeaderMemory {
     }
 
     /// Calls SCM, with a deadline.
-    pub(crate) async fn call<C: wire::scm::ScmCall>(&self, request: C) -> Result<C::Reply, Failure> {
+    pub(crate) async fn call<C: wire::scm::ScmCall>(
+        &self,
+        request: C,
+    ) -> Result<C::Reply, Failure> {
         match tokio::time::timeout(SCM_DEADLINE, call_scm(self.scm.as_ref(), request)).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Failure::new(Status::Retry, "scm does not answer")),
         }
     }
 
-    /// Sets the type of which most leases will be needed. Leases of the former type are then held only if
-    /// somebody wants them.
+    /// Sets the type of which most leases will be needed. Leases of the former type are then held
+    /// only if somebody wants them.
     pub(crate) fn expect(&self, replication: Replication) {
         self.demand.lock().expect(replication);
     }
 
-    /// Records that leases of this type are needed and which containers to avoid, and wakes the lease keeper.
+    /// Records that leases of this type are needed and which containers to avoid, and wakes the
+    /// lease keeper.
     pub(crate) fn want(&self, replication: Replication, avoid: &BTreeSet<ContainerId>) {
         let until = steady_ms() + AVOID_MS;
         let mut demand = self.demand.lock();
@@ -275,8 +287,8 @@ impl LeaderMemory {
         (demand.replications.iter().copied().collect(), demand.avoid.keys().copied().collect())
     }
 
-    /// Records why there are no more leases of a type, or with `of` None, why leases cannot be compared with
-    /// SCM. `awaited` is None if all is well.
+    /// Records why there are no more leases of a type, or with `of` None, why leases cannot be
+    /// compared with SCM. `awaited` is None if all is well.
     pub(crate) fn set_awaited(&self, of: Option<Replication>, awaited: Option<Failure>) {
         // Wake the callers that wait for a lease, because they should not wait for space.
         let is_full = awaited.as_ref().is_some_and(|awaited| awaited.status == Status::DiskFull);
@@ -339,7 +351,8 @@ impl LeaderMemory {
         // Take the oldest key that is valid for long enough, because all datanodes know it by now.
         let lasting = keys.iter().filter(|key| key.expires_ms > now_ms + KEY_LIFE_LEFT_MS);
         let key = lasting.min_by_key(|key| key.id).or_else(|| keys.iter().max_by_key(|key| key.id));
-        key.cloned().ok_or_else(|| Failure::new(Status::Retry, "block token keys of scm are awaited"))
+        key.cloned()
+            .ok_or_else(|| Failure::new(Status::Retry, "block token keys of scm are awaited"))
     }
 
     /// Whether tokens can be signed.
@@ -361,7 +374,11 @@ impl LeaderMemory {
     }
 
     /// Signs a token that allows writing the ids of a loan.
-    pub(crate) fn write_token(&self, lent: &Lent, session: SessionId) -> Result<BlockToken, Failure> {
+    pub(crate) fn write_token(
+        &self,
+        lent: &Lent,
+        session: SessionId,
+    ) -> Result<BlockToken, Failure> {
         let claim = BlockClaim {
             operation: BlockOperation::Write,
             container: lent.container,
@@ -376,7 +393,8 @@ impl LeaderMemory {
         Ok(BlockToken::sign(claim, &self.signing_key()?))
     }
 
-    /// Signs a token for each block that allows reading it. The blocks are given with their lengths.
+    /// Signs a token for each block that allows reading it. The blocks are given with their
+    /// lengths.
     pub(crate) fn read_tokens(
         &self,
         blocks: impl IntoIterator<Item = (BlockId, u64)>,
@@ -402,8 +420,12 @@ impl LeaderMemory {
     }
 
     /// Returns where the containers of these blocks are. Containers without a replica are left out.
-    pub(crate) async fn locate(&self, entries: &[BlockEntry]) -> Result<Vec<ContainerLocation>, Failure> {
-        let containers: BTreeSet<ContainerId> = entries.iter().map(|entry| entry.block.container).collect();
+    pub(crate) async fn locate(
+        &self,
+        entries: &[BlockEntry],
+    ) -> Result<Vec<ContainerLocation>, Failure> {
+        let containers: BTreeSet<ContainerId> =
+            entries.iter().map(|entry| entry.block.container).collect();
         let mut found = Vec::with_capacity(containers.len());
         let mut missing = Vec::new();
         for container in containers {
@@ -419,7 +441,8 @@ impl LeaderMemory {
             if turn > 0 {
                 tokio::time::sleep(LOCATE_PAUSE).await;
             }
-            // After a start the datanodes may still be registering, so a container can be missing at first.
+            // After a start the datanodes may still be registering, so a container can be missing
+            // at first.
             for location in self.ask_locations(&missing).await? {
                 if !location.replicas.is_empty() {
                     missing.retain(|container| *container != location.container);
@@ -430,8 +453,8 @@ impl LeaderMemory {
         Ok(found)
     }
 
-    /// Returns the known location of a container. SCM's last answer is preferred to the pipeline of a lease,
-    /// because a member of the pipeline may have failed since.
+    /// Returns the known location of a container. SCM's last answer is preferred to the pipeline of
+    /// a lease, because a member of the pipeline may have failed since.
     fn known(&self, container: ContainerId) -> Option<ContainerLocation> {
         let located = self.located.lock().get(container, steady_ms());
         located.or_else(|| self.of_leases.read().get(&container).cloned())

@@ -1,4 +1,5 @@
-//! Answers to gateways about sessions and loans: renewing a session, lending block ids, degrading containers.
+//! Answers to gateways about sessions and loans: renewing a session, lending block ids, degrading
+//! containers.
 //!
 //! Not here: which ids are lent (see `state::loan`), leases from SCM (see `worker`).
 
@@ -22,8 +23,8 @@ use crate::worker;
 
 /// How long a call for a loan waits for a lease. After that the caller is told to try again.
 const LEASE_WAIT: Duration = Duration::from_secs(2);
-/// How long a call for a loan waits for a lease that avoids the failed datanodes. After that any lease is
-/// used.
+/// How long a call for a loan waits for a lease that avoids the failed datanodes. After that any
+/// lease is used.
 const AROUND_WAIT: Duration = Duration::from_secs(1);
 
 impl Om {
@@ -31,10 +32,18 @@ impl Om {
         let view = self.view().await?;
         let row: Option<SessionRow> =
             view.row(SESSION, &session.to_be_bytes()).map_err(|error| self.store_error(&error))?;
-        if row.is_none_or(|row| row.is_ended) { Err(Rejection::SessionEnded.into()) } else { Ok(()) }
+        if row.is_none_or(|row| row.is_ended) {
+            Err(Rejection::SessionEnded.into())
+        } else {
+            Ok(())
+        }
     }
 
-    pub(crate) async fn renew(&self, memory: &LeaderMemory, request: RenewSession) -> Result<(), CallError> {
+    pub(crate) async fn renew(
+        &self,
+        memory: &LeaderMemory,
+        request: RenewSession,
+    ) -> Result<(), CallError> {
         self.check_session(request.session).await?;
         memory.touch(request.session);
         Ok(())
@@ -60,7 +69,8 @@ impl Om {
         tokio::pin!(patience);
         loop {
             changed.mark_seen();
-            if let Some(lease) = self.choose_lease(request.replication, &avoid, &BTreeSet::new()).await?
+            if let Some(lease) =
+                self.choose_lease(request.replication, &avoid, &BTreeSet::new()).await?
                 && memory.check_token_keys().is_ok()
             {
                 match self.lend(memory, &request, lease).await? {
@@ -95,7 +105,8 @@ impl Om {
         Ok(prepare::choose_lease(&leases, &wanted, wire::random::u64()))
     }
 
-    /// Returns a lease whose pipeline has none of these datanodes, if there is one or SCM can grant one.
+    /// Returns a lease whose pipeline has none of these datanodes, if there is one or SCM can grant
+    /// one.
     async fn lease_around(
         &self,
         memory: &LeaderMemory,
@@ -147,9 +158,9 @@ impl Om {
         }
     }
 
-    /// Asks SCM to degrade a container and ends its leases, so that no new loan comes from it. Existing loans
-    /// keep their ids, because blocks that the remaining replicas acknowledged may still be committed. OM
-    /// itself stores nothing about replicas.
+    /// Asks SCM to degrade a container and ends its leases, so that no new loan comes from it.
+    /// Existing loans keep their ids, because blocks that the remaining replicas acknowledged may
+    /// still be committed. OM itself stores nothing about replicas.
     pub(crate) async fn degrade_blocks(
         &self,
         memory: &LeaderMemory,
@@ -157,10 +168,12 @@ impl Om {
     ) -> Result<Degraded, CallError> {
         self.check_session(request.session).await?;
         let DegradeBlocks { container, generation, acknowledged, failed, .. } = request;
-        let degraded = memory.call(DegradeContainer { container, generation, acknowledged, failed }).await?;
+        let degraded =
+            memory.call(DegradeContainer { container, generation, acknowledged, failed }).await?;
         memory.forget_location(container);
         if degraded == Degraded::Accepted {
-            let leases = prepare::leases(&self.applied_view()?).map_err(|error| self.store_error(&error))?;
+            let leases =
+                prepare::leases(&self.applied_view()?).map_err(|error| self.store_error(&error))?;
             let open = leases.iter().filter(|(_, row)| row.container == container && !row.is_ended);
             let leases: Vec<LeaseId> = open.map(|(id, _)| *id).collect();
             if !leases.is_empty() {
@@ -178,7 +191,9 @@ impl Om {
 
 fn no_lease(memory: &LeaderMemory, replication: Replication) -> Failure {
     let (status, why) = match (memory.awaited_of(replication), memory.check_token_keys()) {
-        (Some(awaited), _) if awaited.status == Status::DiskFull => (Status::DiskFull, awaited.message),
+        (Some(awaited), _) if awaited.status == Status::DiskFull => {
+            (Status::DiskFull, awaited.message)
+        }
         (Some(awaited), _) => (Status::Retry, awaited.message),
         (None, Err(failure)) => (Status::Retry, failure.message),
         (None, Ok(())) => (Status::Retry, "scm has granted none yet".to_owned()),

@@ -1,9 +1,9 @@
-//! The Ozone Manager (OM) keeps volumes, buckets, keys, multipart uploads and lists of blocks. It is a
-//! replicated state machine whose rows are in redb.
+//! The Ozone Manager (OM) keeps volumes, buckets, keys, multipart uploads and lists of blocks. It
+//! is a replicated state machine whose rows are in redb.
 //!
-//! A write goes request -> prepare (leader: validate, stamp the time, draw random choices) -> command ->
-//! consensus -> `state` apply (pure, every replica) -> reply. A read takes a linearizable view and answers
-//! from its rows.
+//! A write goes request -> prepare (leader: validate, stamp the time, draw random choices) ->
+//! command -> consensus -> `state` apply (pure, every replica) -> reply. A read takes a
+//! linearizable view and answers from its rows.
 //!
 //! ```text
 //!  server.rs       the service: proposals, views         leader.rs     starts and stops the workers
@@ -19,13 +19,14 @@
 //! ```
 //!
 //! Invariants:
-//! * OM hands nothing out from memory: every lease, loan and version has a row that a logged command wrote.
-//! * The `block` table has a row for every block that is in use or waits for its deletion. The row is deleted
-//!   only after SCM has logged the block's deletion.
+//! * OM hands nothing out from memory: every lease, loan and version has a row that a logged
+//!   command wrote.
+//! * The `block` table has a row for every block that is in use or waits for its deletion. The row
+//!   is deleted only after SCM has logged the block's deletion.
 //! * Apply reads no clock, draws no random numbers and sees no settings.
 //!
-//! Not here: the S3 protocol (gateway), the bytes of keys (datanodes), permissions (gateways decide them; OM
-//! refuses decisions that are based on outdated configuration).
+//! Not here: the S3 protocol (gateway), the bytes of keys (datanodes), permissions (gateways decide
+//! them; OM refuses decisions that are based on outdated configuration).
 
 mod answer;
 mod clock_report;

@@ -1,8 +1,8 @@
 //! A cache of container locations that SCM reported, with a limited size.
 //!
-//! The cache has two maps. When `young` is full, it replaces `old`, and the entries that were in `old` are
-//! dropped. An entry that is used moves from `old` to `young`, so only unused entries are dropped. This needs
-//! no list of recent uses and no clock, and it behaves the same in every run.
+//! The cache has two maps. When `young` is full, it replaces `old`, and the entries that were in
+//! `old` are dropped. An entry that is used moves from `old` to `young`, so only unused entries are
+//! dropped. This needs no list of recent uses and no clock, and it behaves the same in every run.
 //!
 //! Not here: asking SCM (see `leases`).
 
@@ -35,7 +35,8 @@ impl LocationCache {
         Self { life_ms, young: BTreeMap::new(), old: BTreeMap::new() }
     }
 
-    /// Returns the location of a container, if it is known and still valid. `now_ms` is steady time.
+    /// Returns the location of a container, if it is known and still valid. `now_ms` is steady
+    /// time.
     pub(crate) fn get(&mut self, container: ContainerId, now_ms: u64) -> Option<ContainerLocation> {
         let entry = match self.young.get(&container) {
             Some(entry) => entry.clone(),

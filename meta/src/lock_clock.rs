@@ -1,8 +1,8 @@
 //! The time by which object locks end, and the floors with which the leader stamps commands.
 //!
-//! A clock that jumps forward must not end a retention early. So a replica compares the wall clock with the steady clock
-//! since it started. If the wall clock has run ahead, retentions are judged by the time that has really passed, until an
-//! operator confirms the new time.
+//! A clock that jumps forward must not end a retention early. So a replica compares the wall clock
+//! with the steady clock since it started. If the wall clock has run ahead, retentions are judged
+//! by the time that has really passed, until an operator confirms the new time.
 //!
 //! ```text
 //!   DIR/clock    GOOD AHEAD REACHED    in milliseconds
@@ -12,14 +12,15 @@
 //!   REACHED    the good time at a key's commit plus the running time since, or 0 before the first commit
 //! ```
 //!
-//! This file carries the knowledge over a restart. It is written every minute, at an orderly end, and as soon as a jump is
-//! seen. A start believes the wall clock unless
+//! This file carries the knowledge over a restart. It is written every minute, at an orderly end,
+//! and as soon as a jump is seen. A start believes the wall clock unless
 //! * it was ahead before, and has not been set back since, or
-//! * the replica has no peers, and the last good time is more than an hour ago. Then nothing tells a jump from a long
-//!   downtime. Peers would tell, because they refuse the messages of a leader whose clock differs from theirs.
+//! * the replica has no peers, and the last good time is more than an hour ago. Then nothing tells
+//!   a jump from a long downtime. Peers would tell, because they refuse the messages of a leader
+//!   whose clock differs from theirs.
 //!
-//! A clock that is behind must not shorten a retention either. So a replica without peers counts default retentions from
-//! REACHED if the wall clock is earlier.
+//! A clock that is behind must not shorten a retention either. So a replica without peers counts
+//! default retentions from REACHED if the wall clock is earlier.
 //!
 //! Holding a lock for too long only delays a deletion, so every doubt is decided that way.
 //!
@@ -37,17 +38,22 @@ use wire::clock::{self, UnixMs};
 
 use crate::command::{Floors, Stamp};
 
-/// How far the wall clock may run ahead, in milliseconds. Leap seconds and corrections by a time service stay below.
+/// How far the wall clock may run ahead, in milliseconds. Leap seconds and corrections by a time
+/// service stay below.
 const AHEAD_MAX_MS: u64 = 30_000;
-/// The wall clock may also run faster than the steady one by one part in this many. Time services correct by less.
+/// The wall clock may also run faster than the steady one by one part in this many. Time services
+/// correct by less.
 const DRIFT: u64 = 1000;
-/// The longest downtime after which a replica without peers believes its clock. Most restarts and reboots are shorter.
+/// The longest downtime after which a replica without peers believes its clock. Most restarts and
+/// reboots are shorter.
 const DOWNTIME_MAX_MS: u64 = 60 * 60 * 1000;
-/// How far the wall clock may be behind before the floor runs on without it, in milliseconds. Up to this, the floor waits
-/// for the clock, so small errors pass by themselves. Beyond it, lifecycle rules would remove new objects days early.
+/// How far the wall clock may be behind before the floor runs on without it, in milliseconds. Up to
+/// this, the floor waits for the clock, so small errors pass by themselves. Beyond it, lifecycle
+/// rules would remove new objects days early.
 const BEHIND_MAX_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// How often the two clocks are compared. A jump is forgotten if the process is killed before it was seen.
+/// How often the two clocks are compared. A jump is forgotten if the process is killed before it
+/// was seen.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the file is written while nothing happens, in milliseconds.
 const WRITE_INTERVAL_MS: u64 = 60_000;
@@ -66,7 +72,8 @@ struct Reading {
     good_ms: UnixMs,
     /// How far the wall clock was ahead of it.
     ahead_ms: u64,
-    /// The time that has been reached at least, if the good time at a key's commit was right. 0 if there was no commit.
+    /// The time that has been reached at least, if the good time at a key's commit was right. 0 if
+    /// there was no commit.
     reached_ms: UnixMs,
 }
 
@@ -80,7 +87,9 @@ impl Reading {
         let text = String::from_utf8_lossy(&bytes);
         let numbers = text.strip_suffix('\n').unwrap_or_default().split(' ').map(str::parse);
         match numbers.collect::<Result<Vec<u64>, _>>().as_deref() {
-            Ok(&[good_ms, ahead_ms, reached_ms]) => Ok(Some(Self { good_ms, ahead_ms, reached_ms })),
+            Ok(&[good_ms, ahead_ms, reached_ms]) => {
+                Ok(Some(Self { good_ms, ahead_ms, reached_ms }))
+            }
             // An earlier version wrote it.
             Ok(&[good_ms, ahead_ms]) => Ok(Some(Self { good_ms, ahead_ms, reached_ms: good_ms })),
             _ => Err(io::ErrorKind::InvalidData.into()),
@@ -90,7 +99,10 @@ impl Reading {
     /// Writes the file durably. A crash leaves the old one or the new one.
     fn save(self, disk: &dyn DiskIo) -> io::Result<()> {
         let file = disk.open(NEW_FILE, OpenMode::Fresh)?;
-        file.write_at(0, &[format!("{} {} {}\n", self.good_ms, self.ahead_ms, self.reached_ms).as_bytes()])?;
+        file.write_at(
+            0,
+            &[format!("{} {} {}\n", self.good_ms, self.ahead_ms, self.reached_ms).as_bytes()],
+        )?;
         file.sync_all()?;
         disk.rename(NEW_FILE, FILE)?;
         disk.sync_names()
@@ -113,7 +125,8 @@ impl Origin {
         Self { wall_ms, steady_ns: clock::steady_ns() }
     }
 
-    /// Returns what the wall clock should say at `now_ns`, and by how many milliseconds it may differ.
+    /// Returns what the wall clock should say at `now_ns`, and by how many milliseconds it may
+    /// differ.
     fn expect(self, now_ns: u64) -> (UnixMs, u64) {
         let elapsed_ms = now_ns.saturating_sub(self.steady_ns) / 1_000_000;
         (self.wall_ms.saturating_add(elapsed_ms), AHEAD_MAX_MS + elapsed_ms / DRIFT)
@@ -133,7 +146,8 @@ impl Origin {
 /// Returns the time from which a replica counts after a start, if `before` is what the file says.
 fn first_ms(before: Option<Reading>, now_ms: UnixMs, has_peers: bool) -> UnixMs {
     let Some(before) = before else { return now_ms };
-    let is_still_ahead = before.is_held() && now_ms >= before.good_ms.saturating_add(before.ahead_ms);
+    let is_still_ahead =
+        before.is_held() && now_ms >= before.good_ms.saturating_add(before.ahead_ms);
     let is_unsure = !has_peers && now_ms.saturating_sub(before.good_ms) > DOWNTIME_MAX_MS;
     if is_still_ahead || is_unsure { before.good_ms } else { now_ms }
 }
@@ -157,9 +171,16 @@ impl LockClock {
             Some(Reading::default())
         });
         let origin = Origin::at(first_ms(before, clock::now_ms(), has_peers));
-        let reached =
-            before.map(|before| before.reached_ms).filter(|reached_ms| *reached_ms > 0).map(Origin::at);
-        Self { disk, origin: Mutex::new(origin), reached: Mutex::new(reached), written: Mutex::default() }
+        let reached = before
+            .map(|before| before.reached_ms)
+            .filter(|reached_ms| *reached_ms > 0)
+            .map(Origin::at);
+        Self {
+            disk,
+            origin: Mutex::new(origin),
+            reached: Mutex::new(reached),
+            written: Mutex::default(),
+        }
     }
 
     fn read(&self) -> Reading {
@@ -169,7 +190,12 @@ impl LockClock {
     }
 
     /// Returns the stamp of a command that is proposed at `now_ns` on the steady clock.
-    pub(crate) fn stamp(&self, now_ns: u64, commits_key: bool, has_peers: impl FnOnce() -> bool) -> Stamp {
+    pub(crate) fn stamp(
+        &self,
+        now_ns: u64,
+        commits_key: bool,
+        has_peers: impl FnOnce() -> bool,
+    ) -> Stamp {
         let wall_ms = clock::now_ms();
         let mut floors = Floors::default();
         let mut reached = self.reached.lock();
@@ -183,7 +209,8 @@ impl LockClock {
         }
         drop(reached);
 
-        // Peers would refuse a leader whose clock is behind, and one of them may have received a confirmation.
+        // Peers would refuse a leader whose clock is behind, and one of them may have received a
+        // confirmation.
         let behind_ms = reached_ms.saturating_sub(wall_ms);
         if behind_ms > error_ms && !has_peers() {
             floors.retention_ms = reached_ms;
@@ -204,7 +231,8 @@ impl LockClock {
         self.read().is_held()
     }
 
-    /// Believes the wall clock from now on, and returns its time. Durable when it returns. Blocking.
+    /// Believes the wall clock from now on, and returns its time. Durable when it returns.
+    /// Blocking.
     pub(crate) fn confirm(&self) -> io::Result<UnixMs> {
         let mut written = self.written.lock();
         let now_ms = clock::now_ms();
@@ -232,11 +260,12 @@ impl LockClock {
         let mut written = self.written.lock();
         let now = self.read();
         if now.is_held() && !written.is_held() {
-            // This is every morning on a laptop. Status warns if something waits for the confirmation.
+            // This is every morning on a laptop. Status warns if something waits for the
+            // confirmation.
             tracing::info!(
                 ahead_s = now.ahead_ms / 1000,
-                "the clock has jumped forward, or this node was off for long; object locks end later until an operator \
-                 confirms the time"
+                "the clock has jumped forward, or this node was off for long; object locks end \
+                 later until an operator confirms the time"
             );
         }
         if let Err(error) = now.save(&*self.disk) {
@@ -367,7 +396,11 @@ mod tests {
         assert_eq!(after(DAY_MS, 60_000), Some(1_060_000));
         assert_eq!(after(0, 60_000), None, "a clock that was set back ends nothing early");
         let year_ms = 365 * DAY_MS;
-        assert_eq!(after(year_ms + year_ms / 2000, year_ms), None, "a slow steady clock is no jump");
+        assert_eq!(
+            after(year_ms + year_ms / 2000, year_ms),
+            None,
+            "a slow steady clock is no jump"
+        );
     }
 
     #[test]
@@ -387,7 +420,10 @@ mod tests {
                 assert_eq!(again.now_ms(), good_ms);
             }
             machine.wall_ms.set(machine.wall_ms.get() - HOUR_MS / 2);
-            assert!(!open(&dir, has_peers).is_held(), "the clock was set right while the node was off");
+            assert!(
+                !open(&dir, has_peers).is_held(),
+                "the clock was set right while the node was off"
+            );
             machine.jump(HOUR_MS / 2);
             let again = open(&dir, has_peers);
             assert_eq!(again.confirm().unwrap(), machine.wall_ms.get());
@@ -473,7 +509,8 @@ mod tests {
             for _ in 0..3 {
                 clock = open(&dir, false);
                 machine.pass(HOUR_MS);
-                let (wall_ms, right_ms) = (machine.wall_ms.get(), machine.wall_ms.get() + behind_ms);
+                let (wall_ms, right_ms) =
+                    (machine.wall_ms.get(), machine.wall_ms.get() + behind_ms);
                 let floor_ms = if behind_ms > DAY_MS { right_ms } else { wall_ms };
                 assert_eq!(floors(&clock, true), (floor_ms, right_ms));
                 assert_eq!(clock.now_ms(), wall_ms);
@@ -488,7 +525,9 @@ mod tests {
 
     #[test]
     fn a_file_that_cannot_be_read_holds_locks() {
-        for bad in ["", "1", "5 0", "x 0\n", "5 0 0 0\n", "99999999999999999999999 0\n", "\u{0}\u{0}"] {
+        for bad in
+            ["", "1", "5 0", "x 0\n", "5 0 0 0\n", "99999999999999999999999 0\n", "\u{0}\u{0}"]
+        {
             let (dir, _machine) = (TempDir::new().unwrap(), Machine::install());
             std::fs::write(dir.path().join(FILE), bad).unwrap();
             let clock = open(&dir, false);

@@ -54,7 +54,9 @@ impl Metrics {
     pub(crate) fn count_lifecycle(&self, done: &LifecycleCounts) {
         let LifecycleCounts { objects, object_bytes, noncurrent, noncurrent_bytes, .. } = *done;
         let LifecycleCounts { lone_markers, uploads, moved, .. } = *done;
-        for (counter, count) in self.expired.iter().zip([objects, noncurrent, lone_markers, uploads]) {
+        for (counter, count) in
+            self.expired.iter().zip([objects, noncurrent, lone_markers, uploads])
+        {
             counter.increment(count);
         }
         self.expired_bytes.increment(object_bytes + noncurrent_bytes);

@@ -1,8 +1,8 @@
-//! Answers to operators: an overview of OM, where a key is, which keys a container holds, Ozone's namespace,
-//! the Raft group.
+//! Answers to operators: an overview of OM, where a key is, which keys a container holds, Ozone's
+//! namespace, the Raft group.
 //!
-//! All answers come from OM's own tables. Counts stop at a limit, so that a call costs little even in a large
-//! cluster.
+//! All answers come from OM's own tables. Counts stop at a limit, so that a call costs little even
+//! in a large cluster.
 //!
 //! Not here: who may ask (the listener), JSON (admin).
 
@@ -14,14 +14,16 @@ use consensus::{ReadView, Rows, StoreError, Table};
 use platform::task;
 use wire::om::{LAYOUT_PAGE_ENTRIES_MAX, OmReply, OmRequest, Rejection, VersionName};
 use wire::operator::{
-    ClockReport, ConfirmTime, DamagedKeyDeleted, DamagedRow, DamagedRows, DeleteDamagedKey, KeyBlocks,
-    LifecycleStatus, OmOverview, PAGE_MAX, TimeConfirmed, WhereKey,
+    ClockReport, ConfirmTime, DamagedKeyDeleted, DamagedRow, DamagedRows, DeleteDamagedKey,
+    KeyBlocks, LifecycleStatus, OmOverview, PAGE_MAX, TimeConfirmed, WhereKey,
 };
 use wire::status::{Failure, Status};
 
 use crate::clock_report;
 use crate::command::Command;
-use crate::schema::{LOAN, SESSION, SessionRow, TABLES, UPLOAD_ORDER, USAGE, UsageRow, VOLUME, WORK, decode};
+use crate::schema::{
+    LOAN, SESSION, SessionRow, TABLES, UPLOAD_ORDER, USAGE, UsageRow, VOLUME, WORK, decode,
+};
 use crate::server::{Om, unexpected};
 use crate::state::usage::volume_usage_key;
 use crate::state::{
@@ -48,9 +50,10 @@ impl Om {
                 };
                 self.read_many(false, read).await.map(OmReply::GetOmOverview)
             }
-            Q::WhereKey(request) => {
-                self.read_many(false, move |view| where_key(view, request)).await.map(OmReply::WhereKey)
-            }
+            Q::WhereKey(request) => self
+                .read_many(false, move |view| where_key(view, request))
+                .await
+                .map(OmReply::WhereKey),
             Q::ListContainerKeys(mut request) => {
                 request.max = request.max.min(PAGE_MAX);
                 let read = move |view: &ReadView| Ok(namespace::container_keys(view, &request)?);
@@ -72,7 +75,8 @@ impl Om {
             }
             Q::ListDamagedRows(request) => {
                 let known = self.leading()?.all_given_up();
-                let read = move |view: &ReadView| damaged_rows(view, &known, request.max.min(PAGE_MAX));
+                let read =
+                    move |view: &ReadView| damaged_rows(view, &known, request.max.min(PAGE_MAX));
                 self.read_many(false, read).await.map(OmReply::ListDamagedRows)
             }
             Q::DeleteDamagedKey(request) => {
@@ -109,7 +113,9 @@ impl Om {
             Q::ChangeEncryptionKey(request) => {
                 self.change_encryption_key(request).await.map(OmReply::ChangeEncryptionKey)
             }
-            Q::ListEncryptionKeys(_) => self.list_encryption_keys().await.map(OmReply::ListEncryptionKeys),
+            Q::ListEncryptionKeys(_) => {
+                self.list_encryption_keys().await.map(OmReply::ListEncryptionKeys)
+            }
             other => {
                 let message = format!("{} is not answered here", other.name());
                 Err(Failure::new(Status::Internal, message).into())
@@ -119,8 +125,10 @@ impl Om {
 
     async fn lifecycle_status(&self) -> Result<LifecycleStatus, CallError> {
         let (memory, view) = (self.leading()?, self.view().await?);
-        let status = lifecycle_status(self, &memory, &view).map_err(|error| self.store_error(&error))?;
-        let worker = self.workers().status().into_iter().find(|worker| worker.name == LIFECYCLE_WORKER);
+        let status =
+            lifecycle_status(self, &memory, &view).map_err(|error| self.store_error(&error))?;
+        let worker =
+            self.workers().status().into_iter().find(|worker| worker.name == LIFECYCLE_WORKER);
         Ok(LifecycleStatus { error: worker.and_then(|worker| worker.last_error), ..status })
     }
 
@@ -128,7 +136,8 @@ impl Om {
         self.leading()?;
         let clock = self.lock_clock().clone();
         let confirmed = task::spawn_blocking(move || clock.confirm()).await;
-        let confirmed = confirmed.map_err(|_| Failure::new(Status::Internal, "the confirmation has died"))?;
+        let confirmed =
+            confirmed.map_err(|_| Failure::new(Status::Internal, "the confirmation has died"))?;
         let now_ms = confirmed.map_err(|error| {
             Failure::new(Status::Internal, format!("the time cannot be written: {error}"))
         })?;
@@ -137,14 +146,19 @@ impl Om {
         Ok(TimeConfirmed { now_ms })
     }
 
-    async fn delete_damaged_key(&self, request: DeleteDamagedKey) -> Result<DamagedKeyDeleted, CallError> {
+    async fn delete_damaged_key(
+        &self,
+        request: DeleteDamagedKey,
+    ) -> Result<DamagedKeyDeleted, CallError> {
         let judged_ms = self.lock_clock().now_ms();
         let look = move |view: &ReadView| {
             damage::look(view, request.bucket, request.key, view.applied_index()?, judged_ms)
         };
         let damage::Found { command, rows, kept_blocks } = self.read_many(false, look).await?;
         let (bucket, key) = (command.bucket.clone(), command.key.clone());
-        let Reply::Worked(freed) = self.propose_freeing(command).await? else { return Err(unexpected()) };
+        let Reply::Worked(freed) = self.propose_freeing(command).await? else {
+            return Err(unexpected());
+        };
         let memory = self.leading()?;
         for (table, row_key) in rows {
             memory.clear_given_up(table.name(), &row_key);
@@ -196,7 +210,11 @@ fn overview(view: &ReadView, delete_grace_ms: u64, clock: ClockReport) -> Result
         {
             gateways.insert(gateway);
         }
-        Ok(if sessions as usize >= COUNTED_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        Ok(if sessions as usize >= COUNTED_MAX {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        })
     })?;
     Ok(OmOverview {
         volumes: count(view, VOLUME)?,
@@ -221,7 +239,11 @@ fn overview(view: &ReadView, delete_grace_ms: u64, clock: ClockReport) -> Result
 }
 
 /// Returns the given-up rows that are damaged themselves, not those that only need a damaged one.
-fn damaged_rows(view: &ReadView, known: &[(&'static str, Vec<u8>)], max: u32) -> Result<DamagedRows, Stop> {
+fn damaged_rows(
+    view: &ReadView,
+    known: &[(&'static str, Vec<u8>)],
+    max: u32,
+) -> Result<DamagedRows, Stop> {
     let mut found = DamagedRows { count: 0, rows: Vec::new() };
     for (name, row_key) in known {
         let Some(table) = TABLES.iter().find(|table| table.name() == *name) else { continue };

@@ -1,9 +1,9 @@
-//! What the leader does with a write before it is logged: it refuses invalid requests and chooses the lease
-//! for a loan.
+//! What the leader does with a write before it is logged: it refuses invalid requests and chooses
+//! the lease for a loan.
 //!
-//! The checks here (lengths, counts) do not depend on the state. They keep oversized commands out of the log.
-//! Apply makes all checks that depend on the state, because the state may change before the command is
-//! applied.
+//! The checks here (lengths, counts) do not depend on the state. They keep oversized commands out
+//! of the log. Apply makes all checks that depend on the state, because the state may change before
+//! the command is applied.
 //!
 //! Not here: rejections that depend on rows (see `state`).
 
@@ -12,8 +12,12 @@ use std::collections::BTreeSet;
 use consensus::{ReadView, StoreError};
 use wire::block::Replication;
 use wire::ids::{ContainerId, DatanodeId, LeaseId};
-use wire::limits::{BUCKET_DOCUMENT_BYTES_MAX, COMMIT_BLOCKS_MAX, LIST_ENTRIES_MAX, LOAN_IDS_MAX, PARTS_MAX};
-use wire::om::{DELETE_KEYS_PER_COMMAND, EncryptionKeyChange, LAYOUT_PAGE_ENTRIES_MAX, OmRequest, Rejection};
+use wire::limits::{
+    BUCKET_DOCUMENT_BYTES_MAX, COMMIT_BLOCKS_MAX, LIST_ENTRIES_MAX, LOAN_IDS_MAX, PARTS_MAX,
+};
+use wire::om::{
+    DELETE_KEYS_PER_COMMAND, EncryptionKeyChange, LAYOUT_PAGE_ENTRIES_MAX, OmRequest, Rejection,
+};
 
 use crate::schema::{LEASE, LeaseRow};
 use crate::state::RowsExt;
@@ -22,7 +26,8 @@ use crate::state::RowsExt;
 const NAME_BYTES_MAX: usize = 1024;
 /// Maximum length of the name of an encryption key, in bytes.
 const ENCRYPTION_KEY_NAME_BYTES_MAX: usize = 64;
-/// Maximum number of containers or datanodes in one request. A gateway remembers only a few that failed.
+/// Maximum number of containers or datanodes in one request. A gateway remembers only a few that
+/// failed.
 const AVOID_MAX: usize = 256;
 /// Maximum number of leases that are read. OM holds only a few.
 const LEASES_SEEN_MAX: usize = 4096;
@@ -72,15 +77,20 @@ pub(crate) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
             at_most(put.access_key.len(), NAME_BYTES_MAX, "bytes in an access key")?;
             at_most(put.secret.0.len(), NAME_BYTES_MAX, "bytes in a secret")?;
         }
-        OmRequest::SealDataKey(seal) => at_most(seal.key.len(), NAME_BYTES_MAX, "bytes in a key's name")?,
-        OmRequest::OpenDataKey(open) => at_most(open.key.len(), NAME_BYTES_MAX, "bytes in a key's name")?,
+        OmRequest::SealDataKey(seal) => {
+            at_most(seal.key.len(), NAME_BYTES_MAX, "bytes in a key's name")?
+        }
+        OmRequest::OpenDataKey(open) => {
+            at_most(open.key.len(), NAME_BYTES_MAX, "bytes in a key's name")?
+        }
         OmRequest::ChangeEncryptionKey(request) => {
             let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
             let is_name = (1..=ENCRYPTION_KEY_NAME_BYTES_MAX).contains(&request.key.len())
                 && request.key.bytes().all(is_plain);
             if request.change == EncryptionKeyChange::Create && !is_name {
                 return Err(Rejection::Invalid(format!(
-                    "the name of an encryption key has 1 to {ENCRYPTION_KEY_NAME_BYTES_MAX} letters, digits, hyphens, dots and underscores"
+                    "the name of an encryption key has 1 to {ENCRYPTION_KEY_NAME_BYTES_MAX} \
+                     letters, digits, hyphens, dots and underscores"
                 )));
             }
             at_most(request.key.len(), NAME_BYTES_MAX, "bytes in a key's name")?;
@@ -105,7 +115,11 @@ pub(crate) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
 }
 
 fn at_most(count: usize, max: usize, what: &str) -> Result<(), Rejection> {
-    if count > max { Err(Rejection::Invalid(format!("{count} {what}, more than {max}"))) } else { Ok(()) }
+    if count > max {
+        Err(Rejection::Invalid(format!("{count} {what}, more than {max}")))
+    } else {
+        Ok(())
+    }
 }
 
 /// What a lease must offer.
@@ -130,12 +144,16 @@ pub(crate) fn choose_lease(
             row.left() > 0
                 && row.pipeline.replication == wanted.replication
                 && !wanted.avoid.contains(&row.container)
-                && row.pipeline.members.iter().all(|member| !wanted.avoid_datanodes.contains(&member.id))
+                && row
+                    .pipeline
+                    .members
+                    .iter()
+                    .all(|member| !wanted.avoid_datanodes.contains(&member.id))
         })
         .map(|(id, row)| (row.pipeline.members.len(), *id))
         .collect();
-    // Prefer the pipelines with the most members. A container that starts with fewer replicas survives fewer
-    // failures.
+    // Prefer the pipelines with the most members. A container that starts with fewer replicas
+    // survives fewer failures.
     let most = good.iter().map(|(members, _)| *members).max()?;
     good.retain(|(members, _)| *members == most);
     Some(good[(choice % good.len() as u64) as usize].1)

@@ -1,8 +1,9 @@
-//! A stopped OM whose log is damaged. Describes what would be lost, and cuts the log before the damage.
+//! A stopped OM whose log is damaged. Describes what would be lost, and cuts the log before the
+//! damage.
 //!
-//! The datanodes may have blocks whose ids were lent by lost commands. So the command that follows the cut
-//! ends all leases that the rest of the log knows, and none of their ids is lent again. Leases that only the
-//! lost part knew are returned by the first comparison with SCM.
+//! The datanodes may have blocks whose ids were lent by lost commands. So the command that follows
+//! the cut ends all leases that the rest of the log knows, and none of their ids is lent again.
+//! Leases that only the lost part knew are returned by the first comparison with SCM.
 //!
 //! Not here: the log (consensus), asking the operator (cli).
 
@@ -38,8 +39,8 @@ impl StoppedOm {
         self.0.damage()
     }
 
-    /// Returns how many log entries would be lost, if that is known, and a description of the readable ones
-    /// that a client asked for.
+    /// Returns how many log entries would be lost, if that is known, and a description of the
+    /// readable ones that a client asked for.
     pub fn lost(&self) -> (Option<u64>, Vec<String>) {
         let lost = self.0.lost();
         (lost.count, lost.readable.into_iter().filter_map(describe).collect())
@@ -52,7 +53,17 @@ impl StoppedOm {
     pub fn leases(&self) -> Result<Vec<Lease>, StoreError> {
         let of_rows = prepare::leases(&self.0.view()?)?.into_iter().map(|(id, row)| {
             let (container, generation, first) = (row.container, row.generation, row.first);
-            (id, Lease { id, container, generation, first, count: row.count, pipeline: row.pipeline })
+            (
+                id,
+                Lease {
+                    id,
+                    container,
+                    generation,
+                    first,
+                    count: row.count,
+                    pipeline: row.pipeline,
+                },
+            )
         });
         let mut leases: BTreeMap<LeaseId, Lease> = of_rows.collect();
         for command in self.0.kept() {
@@ -63,8 +74,8 @@ impl StoppedOm {
         Ok(leases.into_values().collect())
     }
 
-    /// Returns the containers that have blocks of this OM. The leases do not tell this, because they end when
-    /// a container is closed.
+    /// Returns the containers that have blocks of this OM. The leases do not tell this, because
+    /// they end when a container is closed.
     ///
     /// # Errors
     /// If the rows cannot be read.
@@ -83,8 +94,8 @@ impl StoppedOm {
         Ok(found)
     }
 
-    /// Cuts the log at the first missing entry. Returns the names of the damaged files, which stay in the
-    /// directory.
+    /// Cuts the log at the first missing entry. Returns the names of the damaged files, which stay
+    /// in the directory.
     ///
     /// # Errors
     /// If the directory cannot be read or written.
@@ -105,8 +116,11 @@ fn describe(command: &[u8]) -> Option<String> {
             format!("multipart upload of s3://{}/{}", body.bucket.name, body.key)
         }
         Command::DeleteKeys(body) => {
-            let keys: Vec<String> =
-                body.keys.iter().map(|(key, _)| format!("s3://{}/{key}", body.bucket.name)).collect();
+            let keys: Vec<String> = body
+                .keys
+                .iter()
+                .map(|(key, _)| format!("s3://{}/{key}", body.bucket.name))
+                .collect();
             format!("deletion of {}", keys.join(", "))
         }
         Command::CreateBucket(body) => format!("creation of bucket {}", body.name),

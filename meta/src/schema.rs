@@ -1,11 +1,12 @@
 //! The tables, row keys and rows of OM. Their encoding is a stable format (docs/formats/om.md).
 //!
-//! Row keys are big-endian. Rows that belong together have a common prefix, so the keys of a bucket, the
-//! parts of an upload and the blocks of a container are each one range. Rows are MessagePack arrays. New
-//! fields are appended and have a default. Fields are never moved or removed.
+//! Row keys are big-endian. Rows that belong together have a common prefix, so the keys of a
+//! bucket, the parts of an upload and the blocks of a container are each one range. Rows are
+//! MessagePack arrays. New fields are appended and have a default. Fields are never moved or
+//! removed.
 //!
-//! Invariant: a key's row begins with its [`KeyHead`], which is encoded separately, so that a listing decodes
-//! nothing else.
+//! Invariant: a key's row begins with its [`KeyHead`], which is encoded separately, so that a
+//! listing decodes nothing else.
 //!
 //! Not here: the CRC over key and value of every row (consensus adds and verifies it).
 
@@ -18,15 +19,15 @@ use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::clock::UnixMs;
 use wire::host::HostPort;
 use wire::ids::{
-    BlockId, BucketId, ContainerId, Generation, LeaseId, LoanId, LocalId, SessionId, VersionId, VersionOrder,
-    WriteId,
+    BlockId, BucketId, ContainerId, Generation, LeaseId, LoanId, LocalId, SessionId, VersionId,
+    VersionOrder, WriteId,
 };
 use wire::message_pack;
 use wire::names::{BucketName, KeyName, VolumeName};
 use wire::om::{
-    BucketInfo, BucketSettings, ConfigKind, DeleteMarker, Judged, KeyAttributes, KeyHead, KeyInfo, KeyOrigin,
-    KeySettings, PartInfo, PartRun, StorageClass, UploadCompleted, UploadInfo, UploadOptions, UserId,
-    UserInfo, VersionName,
+    BucketInfo, BucketSettings, ConfigKind, DeleteMarker, Judged, KeyAttributes, KeyHead, KeyInfo,
+    KeyOrigin, KeySettings, PartInfo, PartRun, StorageClass, UploadCompleted, UploadInfo,
+    UploadOptions, UserId, UserInfo, VersionName,
 };
 use wire::operator::{LifecycleCounts, Quota};
 
@@ -82,8 +83,8 @@ pub(crate) const VOLUME_OWNER: Table = Table::new(23, "volume_owner");
 pub(crate) const RETIRED: Table = Table::new(24, "retired");
 /// bucket id, kind -> [`DocumentRow`].
 pub(crate) const BUCKET_CONFIG: Table = Table::new(25, "bucket_config");
-/// bucket id, escaped key, inverted [`VersionOrder`] -> [`VersionRow`]: the versions of a key that are not in `key`, the
-/// newest first.
+/// bucket id, escaped key, inverted [`VersionOrder`] -> [`VersionRow`]: the versions of a key that
+/// are not in `key`, the newest first.
 pub(crate) const VERSION: Table = Table::new(26, "version");
 /// bucket id, key -> [`VersionOrder`]: where the version `null` is in `version`, if it is there.
 pub(crate) const NULL_VERSION: Table = Table::new(27, "null_version");
@@ -133,7 +134,8 @@ pub(crate) const META_DEFAULTS: &[u8] = b"defaults";
 pub(crate) const META_HANDOVER: &[u8] = b"handover";
 /// The number of the last batch handed to SCM.
 pub(crate) const META_HANDOVER_BATCH: &[u8] = b"handover_batch";
-/// The [`wire::version_id::VersionIdKey`] of the cluster, from the first command that versions a bucket. Every versioned bucket has a copy.
+/// The [`wire::version_id::VersionIdKey`] of the cluster, from the first command that versions a
+/// bucket. Every versioned bucket has a copy.
 pub(crate) const META_VERSION_ID_KEY: &[u8] = b"version_id_key";
 
 /// [`LifecycleRow`], once the lifecycle worker has removed something or has worked for a while.
@@ -143,7 +145,8 @@ pub(crate) const META_LIFECYCLE_PAUSED: &[u8] = b"lifecycle_paused";
 
 /// The queue of work that is done at once.
 pub(crate) const WORK_NOW: u8 = 0;
-/// The queue of work that waits for the delete grace, because readers may still page through its block lists.
+/// The queue of work that waits for the delete grace, because readers may still page through its
+/// block lists.
 pub(crate) const WORK_AFTER_GRACE: u8 = 1;
 
 /// What the applied commands have said about the time.
@@ -171,8 +174,8 @@ pub(crate) struct Times {
 pub(crate) struct DefaultsRow {
     /// Replication of new keys.
     pub(crate) replication: Replication,
-    /// Counts changes. It is added to every bucket's own `config_version`, so that callers that know the old
-    /// default are refused.
+    /// Counts changes. It is added to every bucket's own `config_version`, so that callers that
+    /// know the old default are refused.
     pub(crate) version: u64,
 }
 
@@ -208,11 +211,12 @@ pub(crate) struct BucketRow {
     pub(crate) replication: Option<Replication>,
     #[serde(default)]
     pub(crate) quota: Quota,
-    /// Only in a link: volume and name of the bucket that it stands for. A link has no keys of its own.
+    /// Only in a link: volume and name of the bucket that it stands for. A link has no keys of its
+    /// own.
     #[serde(default)]
     pub(crate) source: Option<(VolumeName, BucketName)>,
-    /// What was set on it. The default is not written, so that the bytes are the same as from former versions.
-    /// Replicas compare them.
+    /// What was set on it. The default is not written, so that the bytes are the same as from
+    /// former versions. Replicas compare them.
     #[serde(default, skip_serializing_if = "BucketSettings::is_default")]
     pub(crate) settings: BucketSettings,
 }
@@ -326,7 +330,8 @@ impl UsageRow {
         Self { uploads: UploadUsage { count, bytes }, ..Self::default() }
     }
 
-    /// Returns how many keys count for a quota. Delete markers do not, or a full bucket could not be emptied.
+    /// Returns how many keys count for a quota. Delete markers do not, or a full bucket could not
+    /// be emptied.
     pub(crate) fn charged_keys(&self) -> i64 {
         self.objects() + self.uploads.count
     }
@@ -385,8 +390,8 @@ pub(crate) struct KeyRest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyState {
     pub(crate) settings: KeySettings,
-    /// The Raft index of the last change of the settings, or 0. Background work that judged the row by its settings names
-    /// it in its command, so that apply sees whether they have changed since.
+    /// The Raft index of the last change of the settings, or 0. Background work that judged the row
+    /// by its settings names it in its command, so that apply sees whether they have changed since.
     pub(crate) changed_index: u64,
     /// Since when it is not the current version.
     pub(crate) noncurrent_ms: Option<UnixMs>,
@@ -490,7 +495,9 @@ impl VersionRow {
                 message_pack::encode_to(&mut value, &VersionHead::Object(head));
                 message_pack::encode_to(&mut value, &rest);
             }
-            Self::Marker(marker) => message_pack::encode_to(&mut value, &VersionHead::Marker(marker)),
+            Self::Marker(marker) => {
+                message_pack::encode_to(&mut value, &VersionHead::Marker(marker))
+            }
         }
         value
     }
@@ -583,8 +590,8 @@ pub(crate) enum BlockState {
     /// Versions or parts refer to it.
     #[serde(rename = "o")]
     Owned,
-    /// Nothing refers to it any more, or nothing ever did. It is queued for deletion and is never owned
-    /// again.
+    /// Nothing refers to it any more, or nothing ever did. It is queued for deletion and is never
+    /// owned again.
     #[serde(rename = "f")]
     Freed,
 }
@@ -593,7 +600,8 @@ pub(crate) enum BlockState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BlockRow {
     pub(crate) state: BlockState,
-    /// The write that owns it. Further owners are in `block_ref`. Zero if the block was never committed.
+    /// The write that owns it. Further owners are in `block_ref`. Zero if the block was never
+    /// committed.
     pub(crate) owner: WriteId,
     /// The bucket of that write.
     pub(crate) bucket: BucketId,
@@ -601,15 +609,16 @@ pub(crate) struct BlockRow {
     pub(crate) references: u32,
     /// Bytes of the whole block.
     pub(crate) length: u64,
-    /// Raft index of the command that committed it. A late repeat of that command is answered with it and the
-    /// times.
+    /// Raft index of the command that committed it. A late repeat of that command is answered with
+    /// it and the times.
     pub(crate) committed_index: u64,
     pub(crate) committed_ms: UnixMs,
-    /// The key for which the owner wrote the block, or for which the owning upload was created. None once the
-    /// block is freed.
+    /// The key for which the owner wrote the block, or for which the owning upload was created.
+    /// None once the block is freed.
     ///
-    /// The name is here and not in a row per write, so that a commit writes no further row. It takes little
-    /// space compared with the data, because a block is either large or the only one of its key.
+    /// The name is here and not in a row per write, so that a commit writes no further row. It
+    /// takes little space compared with the data, because a block is either large or the only one
+    /// of its key.
     #[serde(default)]
     pub(crate) key: Option<KeyName>,
     /// The time in the place of the committed version, if this is not `committed_ms`.
@@ -649,8 +658,8 @@ pub(crate) struct LeaseRow {
     /// Ids lent so far.
     pub(crate) used: u64,
     pub(crate) pipeline: Pipeline,
-    /// Whether the lease has ended, so that no more ids are lent from it. The row is deleted once SCM has
-    /// logged the lease's return.
+    /// Whether the lease has ended, so that no more ids are lent from it. The row is deleted once
+    /// SCM has logged the lease's return.
     pub(crate) is_ended: bool,
 }
 
@@ -713,7 +722,8 @@ pub(crate) struct SearchPlace {
 pub(crate) struct VersionsAbove {
     /// What the row keys of the key's versions begin with.
     pub(crate) prefix: ByteBuf,
-    /// When the last of them was written. None if there is none, so the next one is the newest of its key.
+    /// When the last of them was written. None if there is none, so the next one is the newest of
+    /// its key.
     pub(crate) modified_ms: Option<UnixMs>,
     /// How many of them are objects that are not current.
     pub(crate) noncurrent: u32,
@@ -825,8 +835,8 @@ pub(crate) fn encode<T: Serialize>(row: &T) -> Vec<u8> {
     message_pack::encode(row)
 }
 
-/// Decodes a row. A row with a correct CRC that does not decode was written by a newer version. It counts as
-/// damaged.
+/// Decodes a row. A row with a correct CRC that does not decode was written by a newer version. It
+/// counts as damaged.
 pub(crate) fn decode<T: DeserializeOwned>(
     table: Table,
     row_key: &[u8],
@@ -856,8 +866,8 @@ pub(crate) fn bucket_of_row_key(row_key: &[u8]) -> Option<(&str, BucketName)> {
     Some((volume, BucketName::new(name).ok()?))
 }
 
-/// Row key of an owner's bucket in volume `s3v`, or of an owner's volume. With an empty bucket name it is the
-/// row key of the number of buckets.
+/// Row key of an owner's bucket in volume `s3v`, or of an owner's volume. With an empty bucket name
+/// it is the row key of the number of buckets.
 pub(crate) fn owner_row_key(owner: &UserId, bucket: &str) -> Vec<u8> {
     let length = owner.0.len() as u16;
     [&length.to_be_bytes(), owner.0.as_bytes(), bucket.as_bytes()].concat()
@@ -964,7 +974,8 @@ pub(crate) const ACCESS_ENCRYPTION_KEY: &str = "encryption";
 /// Marks the end of an escaped key. It sorts before any longer key that begins in the same way.
 pub(crate) const ESCAPE_END: [u8; 2] = [0, 1];
 
-/// Appends `key` with 00 written as 00 FF, so that keys keep their byte order although other fields follow.
+/// Appends `key` with 00 written as 00 FF, so that keys keep their byte order although other fields
+/// follow.
 pub(crate) fn escape(key: &[u8], out: &mut Vec<u8>) {
     for &byte in key {
         out.push(byte);

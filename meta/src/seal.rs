@@ -1,9 +1,9 @@
-//! The secrets of access keys and the material of encryption keys. They are stored encrypted, used only here, and never
-//! handed out.
+//! The secrets of access keys and the material of encryption keys. They are stored encrypted, used
+//! only here, and never handed out.
 //!
-//! A secret is encrypted by ChaCha20-Poly1305 with a key that is derived from the cluster key. It is bound to
-//! the name of its access key, so it cannot be decrypted if it is moved to another row. The nonce is chosen
-//! before the command is logged, and is part of the command.
+//! A secret is encrypted by ChaCha20-Poly1305 with a key that is derived from the cluster key. It
+//! is bound to the name of its access key, so it cannot be decrypted if it is moved to another row.
+//! The nonce is chosen before the command is logged, and is part of the command.
 //!
 //! Not here: verifying requests (gateway and `auth`).
 
@@ -45,7 +45,12 @@ impl Sealer {
     }
 
     /// Encrypts the material of an encryption key's new version.
-    pub(crate) fn seal_material(&self, key: &str, material: &[u8; 32], nonce: LongNonce) -> ByteBuf {
+    pub(crate) fn seal_material(
+        &self,
+        key: &str,
+        material: &[u8; 32],
+        nonce: LongNonce,
+    ) -> ByteBuf {
         ByteBuf::from(encrypt(&self.material, key, material, nonce))
     }
 
@@ -82,8 +87,10 @@ impl Sealer {
 
     pub(crate) fn seal(&self, access_key: &str, secret: &str, nonce: &[u8; 12]) -> ByteBuf {
         let payload = Payload { msg: secret.as_bytes(), aad: access_key.as_bytes() };
-        let sealed =
-            self.cipher.encrypt(nonce.into(), payload).expect("a secret is far below the cipher's limit");
+        let sealed = self
+            .cipher
+            .encrypt(nonce.into(), payload)
+            .expect("a secret is far below the cipher's limit");
         ByteBuf::from(sealed)
     }
 
@@ -98,7 +105,8 @@ impl Sealer {
 /// Returns the nonce and the encrypted key, bound to `name`.
 fn encrypt(cipher: &XChaCha20Poly1305, name: &str, plain: &[u8; 32], nonce: LongNonce) -> Vec<u8> {
     let payload = Payload { msg: plain, aad: name.as_bytes() };
-    let sealed = cipher.encrypt(&nonce.into(), payload).expect("a key is far below the cipher's limit");
+    let sealed =
+        cipher.encrypt(&nonce.into(), payload).expect("a key is far below the cipher's limit");
     [nonce.as_slice(), &sealed].concat()
 }
 
@@ -119,7 +127,8 @@ pub(crate) fn signing_key(secret: &str, day: &str, region: &str, service: &str) 
 
 /// Returns SigV2's signature.
 pub(crate) fn sign_v2(secret: &str, string_to_sign: &str) -> [u8; 20] {
-    let mut mac = Hmac::<Sha1>::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length");
+    let mut mac =
+        Hmac::<Sha1>::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length");
     mac.update(string_to_sign.as_bytes());
     mac.finalize().into_bytes().into()
 }
@@ -173,7 +182,8 @@ mod tests {
     /// The example of Amazon's Signature Version 4 documentation ("Deriving the signing key").
     #[test]
     fn signing_key_is_amazons() {
-        let key = signing_key("wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY", "20150830", "us-east-1", "iam");
+        let key =
+            signing_key("wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY", "20150830", "us-east-1", "iam");
         let expected = "c4afb1cc5771d871763a393e44b703571b55cc28424d1a5e86da6ed3c154a4b9";
         assert_eq!(key.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), expected);
     }

@@ -5,11 +5,11 @@
 //!   read:  validate -> Group::read -> rows of the view -> (tokens, locations)
 //! ```
 //!
-//! Every replica runs this service, but only the leader answers. The others do nothing and name the leader.
-//! All members answer `GetGroup`.
+//! Every replica runs this service, but only the leader answers. The others do nothing and name the
+//! leader. All members answer `GetGroup`.
 //!
-//! A read of a few rows runs where it is called, because it takes little time. Listings and other reads of
-//! many rows run on a blocking thread, so that they do not delay other tasks.
+//! A read of a few rows runs where it is called, because it takes little time. Listings and other
+//! reads of many rows run on a blocking thread, so that they do not delay other tasks.
 //!
 //! Not here: decisions (see `state`), background work (see `worker`).
 
@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use client::service::{CallError, OmService, ScmService};
 use consensus::{
-    BackupInfo, Follower, Group, GroupConfig, GroupStatus, Leadership, PeerEndpoint, Priority, ProposeError,
-    ReadError, ReadView, RestoreError, SnapshotStream, StoreError, Table,
+    BackupInfo, Follower, Group, GroupConfig, GroupStatus, Leadership, PeerEndpoint, Priority,
+    ProposeError, ReadError, ReadView, RestoreError, SnapshotStream, StoreError, Table,
 };
 use parking_lot::RwLock;
 use platform::task;
@@ -47,9 +47,9 @@ use crate::seal::Sealer;
 use crate::state::{OmState, Reply, Stop, bucket, deletion};
 use crate::worker::{WorkerStatus, Workers};
 
-/// The longest time for which a read token can open a block after the block was freed. Three clocks are
-/// involved: those of the leader that signed the token, of the datanode that checks it, and of the leader
-/// that computes the grace.
+/// The longest time for which a read token can open a block after the block was freed. Three clocks
+/// are involved: those of the leader that signed the token, of the datanode that checks it, and of
+/// the leader that computes the grace.
 const READ_LEAVE_MS: u64 = BLOCK_TOKEN_LIFE_MS + 3 * CLOCK_SKEW_MS;
 
 /// The Ozone Manager of this process.
@@ -62,7 +62,8 @@ pub struct Om {
     memory: RwLock<Arc<LeaderMemory>>,
     sealer: Sealer,
     metrics: Metrics,
-    /// Number of requests of gateways and operators so far. Workers see from it whether others need the log.
+    /// Number of requests of gateways and operators so far. Workers see from it whether others need
+    /// the log.
     requests: AtomicU64,
     workers: Workers,
     follower: Follower,
@@ -164,16 +165,16 @@ impl Om {
         self.group.backup_stream()
     }
 
-    /// Stops the background work, hands leadership over, finishes running calls, and closes the log and the
-    /// state.
+    /// Stops the background work, hands leadership over, finishes running calls, and closes the log
+    /// and the state.
     pub async fn shutdown(&self) {
         self.follower.stop().await;
         self.clock_keeper.stop().await;
         self.group.shutdown().await;
     }
 
-    /// Waits until this OM leads and has applied an entry of its term. A sole voter gets there after its
-    /// replay. A replica with peers may never get there.
+    /// Waits until this OM leads and has applied an entry of its term. A sole voter gets there
+    /// after its replay. A replica with peers may never get there.
     pub async fn wait_ready(&self) -> Result<(), Failure> {
         let mut leadership = self.leadership.clone();
         match leadership.wait_for(|now| now.is_leading).await {
@@ -256,8 +257,8 @@ impl Om {
         self.group.member(raft_id).map(|member| member.address)
     }
 
-    /// How long freed blocks are kept for readers that still hold their list. While space is short, the
-    /// default is shortened to the time for which a read token can still be valid.
+    /// How long freed blocks are kept for readers that still hold their list. While space is short,
+    /// the default is shortened to the time for which a read token can still be valid.
     pub(crate) fn delete_grace_ms(&self) -> u64 {
         let is_default = self.config.delete_grace_ms == DELETE_GRACE_DEFAULT_MS;
         if is_default && self.memory.read().is_space_short() {
@@ -356,8 +357,8 @@ impl Om {
         self.propose_with(&command.into(), Priority::Freeing)
     }
 
-    /// Encodes the command before the future exists. Otherwise the future would have room for it, and with it the answer to
-    /// every request, also to those that only read.
+    /// Encodes the command before the future exists. Otherwise the future would have room for it,
+    /// and with it the answer to every request, also to those that only read.
     fn propose_with(
         &self,
         command: &Command,
@@ -382,8 +383,8 @@ impl Om {
         self.group.read().await.map_err(|error| self.read_error(error))
     }
 
-    /// Returns a view of what this replica has applied. It is good enough for workers, because apply checks
-    /// their commands again.
+    /// Returns a view of what this replica has applied. It is good enough for workers, because
+    /// apply checks their commands again.
     pub(crate) fn applied_view(&self) -> Result<ReadView, Failure> {
         self.group.view().map_err(|error| self.fault(&error))
     }
@@ -434,8 +435,8 @@ impl OmService for Om {
         prepare::validate(&mut request)?;
         if let OmRequest::GetGroup(_) = request {
             let info = self.group.info();
-            // A replica that waits to be added, or was removed, does not know the group. The caller must ask
-            // another one.
+            // A replica that waits to be added, or was removed, does not know the group. The caller
+            // must ask another one.
             if !info.is_of_a_member() {
                 self.leading()?;
             }

@@ -27,9 +27,11 @@ use wire::version_id::VersionIdKey;
 const PART: u64 = 5 << 20;
 
 fn state_file(dir: &Path) -> Option<PathBuf> {
-    std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).find_map(|path| match path.is_dir() {
-        true => state_file(&path),
-        false => path.file_name().is_some_and(|name| name == "state.redb").then_some(path),
+    std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).find_map(|path| {
+        match path.is_dir() {
+            true => state_file(&path),
+            false => path.file_name().is_some_and(|name| name == "state.redb").then_some(path),
+        }
     })
 }
 
@@ -63,7 +65,11 @@ async fn put_long(rig: &mut Rig, bucket: &BucketRef, name: &str) {
     for part in 1..=5 {
         rig.put_part(bucket, name, upload, part, entry(&loan, u64::from(part) - 1, PART)).await;
     }
-    let named = |part: u32| CompletedPart { part, etag: Some(Etag::whole([part as u8; 16])), checksum: None };
+    let named = |part: u32| CompletedPart {
+        part,
+        etag: Some(Etag::whole([part as u8; 16])),
+        checksum: None,
+    };
     let complete = CompleteUpload {
         context: rig.context(),
         bucket: bucket.clone(),
@@ -80,7 +86,9 @@ async fn put_long(rig: &mut Rig, bucket: &BucketRef, name: &str) {
 async fn delete(rig: &mut Rig, bucket: &BucketRef, name: &str) {
     let context = rig.context();
     let keys = vec![(key(name), WriteCondition::None)];
-    rig.call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() }).await.unwrap();
+    rig.call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
+        .await
+        .unwrap();
 }
 
 #[tokio::test]
@@ -124,11 +132,13 @@ async fn damage_in_queued_work_keeps_one_piece_not_all() {
         delete(&mut rig, &bucket, name).await;
     }
     rig.om.shutdown().await;
-    // There are six pieces of work. The first cannot be read, and the fifth needs a damaged list of blocks.
+    // There are six pieces of work. The first cannot be read, and the fifth needs a damaged list of
+    // blocks.
     rot(&dir, "work", 0);
     rot(&dir, "layout", 1);
     let rig = Rig::open_with(config(&dir), scm.clone()).await;
-    until("the blocks of two are freed and handed over", || scm.state.lock().deleted.len() == 10).await;
+    until("the blocks of two are freed and handed over", || scm.state.lock().deleted.len() == 10)
+        .await;
     until("two pieces are left", || rig.om.status().unwrap().queued_work == 1).await;
     rig.om.shutdown().await;
 }
@@ -150,7 +160,8 @@ async fn a_damaged_session_fails_alone() {
     let nonce = [7; 16];
     let opened = other.call(OpenSession { nonce, gateway: None }).await.unwrap();
     assert_eq!(other.call(OpenSession { nonce, gateway: None }).await.unwrap(), opened);
-    let info = other.call(GetBucket { name: bucket.name, authority: Default::default() }).await.unwrap();
+    let info =
+        other.call(GetBucket { name: bucket.name, authority: Default::default() }).await.unwrap();
     let bucket = bucket_ref(info);
     let loan = other.loan(1).await;
     other.put(&bucket, "new", vec![entry(&loan, 0, 10)]).await;
@@ -174,7 +185,11 @@ async fn damaged_rows(rig: &Rig) -> DamagedRows {
     panic!("nobody found the damaged row");
 }
 
-async fn delete_damaged(rig: &Rig, bucket: &BucketRef, name: &str) -> Result<DamagedKeyDeleted, CallError> {
+async fn delete_damaged(
+    rig: &Rig,
+    bucket: &BucketRef,
+    name: &str,
+) -> Result<DamagedKeyDeleted, CallError> {
     rig.call(DeleteDamagedKey { bucket: bucket.name.clone(), key: key(name) }).await
 }
 
@@ -205,7 +220,8 @@ async fn a_key_with_a_damaged_row_is_found_and_goes_with_the_blocks_it_alone_had
     let mut rig = Rig::open_with(config(&dir), scm.clone()).await;
     // The inspection finds the row, although nobody has asked for the key.
     let found = damaged_rows(&rig).await;
-    let named = DamagedRow { table: "key".into(), bucket: Some("first".into()), key: Some("hurt".into()) };
+    let named =
+        DamagedRow { table: "key".into(), bucket: Some("first".into()), key: Some("hurt".into()) };
     assert_eq!(found, DamagedRows { count: 1, rows: vec![named] });
     assert!(matches!(listed(&rig, &bucket).await, Err(CallError::Rejected(Rejection::DamagedRow))));
 
@@ -258,9 +274,11 @@ async fn blocks_that_a_copy_needs_stay_when_a_damaged_key_goes() {
     let mut rig = Rig::open_with(config(&dir), scm.clone()).await;
     let kept = DamagedKeyDeleted { freed_blocks: 0, kept_blocks: 1 };
     assert_eq!(delete_damaged(&rig, &bucket, "hurt").await.unwrap(), kept);
-    // This key's row is intact, but the key cannot be deleted, because the row of its block is damaged.
+    // This key's row is intact, but the key cannot be deleted, because the row of its block is
+    // damaged.
     let (context, keys) = (rig.context(), vec![(key("rotten block"), WriteCondition::None)]);
-    let refused = rig.call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() }).await;
+    let refused =
+        rig.call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() }).await;
     assert!(matches!(refused, Err(CallError::Rejected(Rejection::DamagedRow))), "{refused:?}");
     assert_eq!(delete_damaged(&rig, &bucket, "rotten block").await.unwrap(), kept);
     assert_eq!(listed(&rig, &bucket).await.unwrap(), 1);
@@ -282,20 +300,25 @@ async fn damaged_versions_go_and_the_others_stay() {
     rig.call(SetBucketVersioning { context, bucket: bucket.clone(), is_enabled: true, id_key })
         .await
         .unwrap();
-    let info = rig.call(GetBucket { name: bucket.name, authority: Default::default() }).await.unwrap();
+    let info =
+        rig.call(GetBucket { name: bucket.name, authority: Default::default() }).await.unwrap();
     let bucket = bucket_ref(info);
     for at in 1..3 {
         rig.put(&bucket, "key", vec![entry(&loan, at, 10)]).await;
     }
     rig.om.shutdown().await;
-    // The newest of the two older versions, and the place of the version `null`, which is the other one.
+    // The newest of the two older versions, and the place of the version `null`, which is the other
+    // one.
     rot(&dir, "version", 0);
     rot(&dir, "null_version", 0);
     let rig = Rig::open_with(config(&dir), scm.clone()).await;
     let named = damaged_rows(&rig).await.rows[0].clone();
     assert_eq!((named.bucket.as_deref(), named.key.as_deref()), (Some("first"), Some("key")));
     let null = LookupKey { version: Some(VersionName::Null), ..Rig::lookup(&bucket, "key") };
-    assert!(matches!(rig.call(null.clone()).await, Err(CallError::Rejected(Rejection::DamagedRow))));
+    assert!(matches!(
+        rig.call(null.clone()).await,
+        Err(CallError::Rejected(Rejection::DamagedRow))
+    ));
     let deleted = delete_damaged(&rig, &bucket, "key").await.unwrap();
     assert_eq!(deleted, DamagedKeyDeleted { freed_blocks: 1, kept_blocks: 0 });
     assert_eq!(rig.call(ListDamagedRows { max: 10 }).await.unwrap().count, 0);

@@ -1,8 +1,9 @@
-//! Checks that the committed bytes of all versions of OM's rows and commands still decode to the same
-//! content.
+//! Checks that the committed bytes of all versions of OM's rows and commands still decode to the
+//! same content.
 //!
-//! A line of a fixture is `TABLE ROW_KEY VALUE = TEXT` or `COMMAND = TEXT`, with bytes in hexadecimal. The
-//! text is the decoded content. If a field is appended later, the text may be updated, but never the bytes.
+//! A line of a fixture is `TABLE ROW_KEY VALUE = TEXT` or `COMMAND = TEXT`, with bytes in
+//! hexadecimal. The text is the decoded content. If a field is appended later, the text may be
+//! updated, but never the bytes.
 
 use std::path::PathBuf;
 
@@ -17,14 +18,19 @@ fn files() -> Vec<PathBuf> {
 }
 
 fn fixtures(begin: &str) -> Vec<(String, String)> {
-    let of_kind =
-        |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(begin));
-    let texts =
-        files().into_iter().filter(of_kind).map(|path| std::fs::read_to_string(path).expect("readable"));
+    let of_kind = |path: &PathBuf| {
+        path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(begin))
+    };
+    let texts = files()
+        .into_iter()
+        .filter(of_kind)
+        .map(|path| std::fs::read_to_string(path).expect("readable"));
     let lines: Vec<(String, String)> = texts
         .flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>())
         .map(|line| {
-            line.split_once(" = ").map(|(bytes, text)| (bytes.to_owned(), text.to_owned())).expect("a sample")
+            line.split_once(" = ")
+                .map(|(bytes, text)| (bytes.to_owned(), text.to_owned()))
+                .expect("a sample")
         })
         .collect();
     assert!(!lines.is_empty());

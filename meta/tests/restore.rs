@@ -22,7 +22,8 @@ const KIND: ConfigKind = ConfigKind::from_static("policy");
 /// What a gateway may do, and remember.
 impl Rig {
     async fn bucket(&self) -> BucketRef {
-        let get = GetBucket { name: BucketName::new("box").unwrap(), authority: Default::default() };
+        let get =
+            GetBucket { name: BucketName::new("box").unwrap(), authority: Default::default() };
         bucket_ref(self.call(get).await.unwrap())
     }
 
@@ -70,20 +71,28 @@ async fn what_gateways_remember_from_after_the_backup_is_refused() {
         let secret = format!("secret {life}");
         let bucket = rig.set_document(&format!("document {life}")).await;
         let signing = rig.set_secret(&secret).await;
-        let session = rig.call(OpenSession { nonce: wire::random::array(), gateway: None }).await.unwrap();
+        let session =
+            rig.call(OpenSession { nonce: wire::random::array(), gateway: None }).await.unwrap();
         for (bucket, signing, session) in &known {
             let look = GetBucketConfig { bucket: BucketRef::clone(bucket), kind: KIND };
             let refusal = rig.call(look).await;
-            assert!(matches!(refusal, Err(CallError::Rejected(Rejection::StaleBucket(_)))), "{refusal:?}");
+            assert!(
+                matches!(refusal, Err(CallError::Rejected(Rejection::StaleBucket(_)))),
+                "{refusal:?}"
+            );
             let SigningKey { access_version, .. } = *signing;
-            let caller = BucketRef { access_key: "AK".into(), access_version, ..rig.bucket().await };
+            let caller =
+                BucketRef { access_key: "AK".into(), access_version, ..rig.bucket().await };
             let refusal = rig.call(Rig::lookup(&caller, "x")).await;
             assert!(
                 matches!(refusal, Err(CallError::Rejected(Rejection::StaleAccess { .. }))),
                 "{refusal:?}"
             );
             let refusal = rig.call(RenewSession { session: *session, acknowledged: 0 }).await;
-            assert!(matches!(refusal, Err(CallError::Rejected(Rejection::SessionEnded))), "{refusal:?}");
+            assert!(
+                matches!(refusal, Err(CallError::Rejected(Rejection::SessionEnded))),
+                "{refusal:?}"
+            );
         }
         known.push((bucket, signing, session));
         rig.om.shutdown().await;

@@ -15,18 +15,21 @@ use wire::block::{
 };
 use wire::checksum::Etag;
 use wire::ids::{DatanodeId, LocalId};
-use wire::limits::{BLOCK_TOKEN_LIFE_MS, BUCKET_DOCUMENT_BYTES_MAX, BUCKET_DOCUMENTS_MAX, CLOCK_SKEW_MS};
+use wire::limits::{
+    BLOCK_TOKEN_LIFE_MS, BUCKET_DOCUMENT_BYTES_MAX, BUCKET_DOCUMENTS_MAX, CLOCK_SKEW_MS,
+};
 use wire::names::BucketName;
 use wire::om::{
-    Authority, BucketRef, CheckQuota, CompleteUpload, CompletedPart, ConfigKind, CopyKey, DegradeBlocks,
-    DeleteBucket, DeleteBucketConfig, DeleteKeys, EndSession, GetBucket, GetBucketConfig, GetLayout,
-    GetSigningKey, KeyOrigin, ListBuckets, ListItem, ListKeys, ListParts, OpenSession, PutBucketConfig,
-    PutUser, RefreshLocations, Rejection, ReleaseBlocks, RenewSession, RenewTokens, RetainAccessKeys, Secret,
-    SignV2, SigningKey, StorageClass, TakeLoan, UserId, WriteCondition,
+    Authority, BucketRef, CheckQuota, CompleteUpload, CompletedPart, ConfigKind, CopyKey,
+    DegradeBlocks, DeleteBucket, DeleteBucketConfig, DeleteKeys, EndSession, GetBucket,
+    GetBucketConfig, GetLayout, GetSigningKey, KeyOrigin, ListBuckets, ListItem, ListKeys,
+    ListParts, OpenSession, PutBucketConfig, PutUser, RefreshLocations, Rejection, ReleaseBlocks,
+    RenewSession, RenewTokens, RetainAccessKeys, Secret, SignV2, SigningKey, StorageClass,
+    TakeLoan, UserId, WriteCondition,
 };
 use wire::operator::{
-    CreateNamespaceBucket, CreateVolume, GetGroup, GetOmOverview, ListContainerKeys, ListNamespaceBuckets,
-    ListVolumes, Quota, SetDefaultReplication, WhereKey,
+    CreateNamespaceBucket, CreateVolume, GetGroup, GetOmOverview, ListContainerKeys,
+    ListNamespaceBuckets, ListVolumes, Quota, SetDefaultReplication, WhereKey,
 };
 use wire::scm::Degraded;
 use wire::status::Status;
@@ -199,7 +202,14 @@ async fn containers_that_closed_or_are_avoided_lend_no_more() {
     let second = rig.call(request).await.unwrap();
     assert_ne!(second.container, first.container);
     scm.state.lock().closed.insert(second.container);
-    let lease = scm.state.lock().leases.iter().find(|lease| lease.container == second.container).unwrap().id;
+    let lease = scm
+        .state
+        .lock()
+        .leases
+        .iter()
+        .find(|lease| lease.container == second.container)
+        .unwrap()
+        .id;
     until("the lease is returned", || scm.state.lock().returned.contains(&lease)).await;
     for _ in 0..8 {
         assert_ne!(rig.loan(1).await.container, second.container);
@@ -222,7 +232,8 @@ async fn users_sign_and_a_change_makes_old_knowledge_stale() {
     };
     let signing = rig.call(request.clone()).await.unwrap();
     assert_eq!(signing.access_version, 1);
-    let known = |access_version| BucketRef { access_key: "AK".into(), access_version, ..bucket.clone() };
+    let known =
+        |access_version| BucketRef { access_key: "AK".into(), access_version, ..bucket.clone() };
     assert_eq!(rejected(rig.call(Rig::lookup(&known(1), "x")).await), Rejection::NoSuchKey);
     // A change of another user's key makes no difference.
     rig.call(put_user("other", "OTHER", KeyOrigin::Configuration)).await.unwrap();
@@ -258,7 +269,12 @@ async fn users_sign_and_a_change_makes_old_knowledge_stale() {
 }
 
 fn put_user(id: &str, access_key: &str, origin: KeyOrigin) -> PutUser {
-    PutUser { user: user(id), access_key: access_key.into(), secret: Secret("s3cret".into()), origin }
+    PutUser {
+        user: user(id),
+        access_key: access_key.into(),
+        secret: Secret("s3cret".into()),
+        origin,
+    }
 }
 
 #[tokio::test]
@@ -273,7 +289,10 @@ async fn a_start_drops_the_keys_of_the_configuration_alone() {
     rig.call(put_user("root", "NEW", KeyOrigin::Configuration)).await.unwrap();
     rig.call(put_user("alice", "MADE", KeyOrigin::Api)).await.unwrap();
     rig.call(RetainAccessKeys { access_keys: vec!["NEW".into()] }).await.unwrap();
-    assert_eq!((is_known("OLD").await, is_known("NEW").await, is_known("MADE").await), (false, true, true));
+    assert_eq!(
+        (is_known("OLD").await, is_known("NEW").await, is_known("MADE").await),
+        (false, true, true)
+    );
     // Once the configuration names a key, the key belongs to the configuration.
     rig.call(put_user("alice", "MADE", KeyOrigin::Configuration)).await.unwrap();
     rig.call(RetainAccessKeys { access_keys: vec!["NEW".into()] }).await.unwrap();
@@ -291,19 +310,29 @@ async fn documents_of_a_bucket_are_bounded_and_outlive_a_restart() {
     let look = GetBucket { name: BucketName::new("first").unwrap(), authority: Default::default() };
     let kind = |at: usize| ConfigKind::try_from(format!("kind-{at:02}")).unwrap();
     let bytes = |bytes| ByteBuf::from(vec![7; bytes]);
-    for (at, size, is_refused) in
-        [(0, BUCKET_DOCUMENT_BYTES_MAX, false), (0, BUCKET_DOCUMENT_BYTES_MAX + 1, true), (1, 0, false)]
-    {
+    for (at, size, is_refused) in [
+        (0, BUCKET_DOCUMENT_BYTES_MAX, false),
+        (0, BUCKET_DOCUMENT_BYTES_MAX + 1, true),
+        (1, 0, false),
+    ] {
         let bucket = bucket_ref(rig.call(look.clone()).await.unwrap());
-        let put = PutBucketConfig { context: rig.context(), bucket, kind: kind(at), document: bytes(size) };
+        let put = PutBucketConfig {
+            context: rig.context(),
+            bucket,
+            kind: kind(at),
+            document: bytes(size),
+        };
         match rig.call(put).await {
             Err(CallError::Rejected(_)) => assert!(is_refused, "{size} bytes"),
-            outcome => assert_eq!(outcome.map_err(|error| error.to_string()), Ok(()), "{size} bytes"),
+            outcome => {
+                assert_eq!(outcome.map_err(|error| error.to_string()), Ok(()), "{size} bytes")
+            }
         }
     }
     for at in 2..=BUCKET_DOCUMENTS_MAX {
         let bucket = bucket_ref(rig.call(look.clone()).await.unwrap());
-        let put = PutBucketConfig { context: rig.context(), bucket, kind: kind(at), document: bytes(1) };
+        let put =
+            PutBucketConfig { context: rig.context(), bucket, kind: kind(at), document: bytes(1) };
         assert_eq!(rig.call(put).await.is_ok(), at < BUCKET_DOCUMENTS_MAX, "document {at}");
     }
     rig.om.shutdown().await;
@@ -318,11 +347,13 @@ async fn documents_of_a_bucket_are_bounded_and_outlive_a_restart() {
     assert_eq!(rig.call(get(1)).await.unwrap(), Some(bytes(0)));
     assert_eq!(rig.call(get(BUCKET_DOCUMENTS_MAX)).await.unwrap(), None);
 
-    // A caller that knows an older state of the bucket is told the present one, without the documents
-    // themselves.
+    // A caller that knows an older state of the bucket is told the present one, without the
+    // documents themselves.
     let context = rig.context();
     rig.call(DeleteBucketConfig { context, bucket: bucket.clone(), kind: kind(1) }).await.unwrap();
-    let Rejection::StaleBucket(now) = rejected(rig.call(get(0)).await) else { panic!("it is stale") };
+    let Rejection::StaleBucket(now) = rejected(rig.call(get(0)).await) else {
+        panic!("it is stale")
+    };
     assert_eq!(
         (now.config_version, now.settings.documents.len()),
         (found.config_version + 1, BUCKET_DOCUMENTS_MAX - 1)
@@ -348,7 +379,11 @@ async fn a_multipart_object_is_read_through_its_layout_until_grace_is_over() {
     let page = rig.call(list).await.unwrap();
     assert_eq!(page.parts.iter().map(|part| part.part).collect::<Vec<_>>(), [3, 4, 5]);
     assert!(page.is_truncated);
-    let named = |part: u32| CompletedPart { part, etag: Some(Etag::whole([part as u8; 16])), checksum: None };
+    let named = |part: u32| CompletedPart {
+        part,
+        etag: Some(Etag::whole([part as u8; 16])),
+        checksum: None,
+    };
     let complete = CompleteUpload {
         context: rig.context(),
         bucket: bucket.clone(),
@@ -389,7 +424,9 @@ async fn a_multipart_object_is_read_through_its_layout_until_grace_is_over() {
         assert_eq!(scm.state.lock().deleted.len(), 2, "shared blocks live while {name} does");
         let context = rig.context();
         let keys = vec![(key(name), WriteCondition::None)];
-        rig.call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() }).await.unwrap();
+        rig.call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
+            .await
+            .unwrap();
         until("the queue is empty", || rig.om.status().unwrap().queued_work == 0).await;
     }
     until("all blocks are freed", || scm.state.lock().deleted.len() == 8).await;
@@ -508,7 +545,8 @@ async fn a_loan_goes_around_failed_datanodes_if_it_can() {
     assert_eq!(around(&[datanode(1)]).await, datanode(2));
     assert_eq!(around(&[datanode(2)]).await, datanode(1));
     let granted = scm.state.lock().leases.len();
-    // No lease avoids both datanodes, so any is used. SCM is asked only once, and not again for a while.
+    // No lease avoids both datanodes, so any is used. SCM is asked only once, and not again for a
+    // while.
     for _ in 0..5 {
         around(&[datanode(1), datanode(2)]).await;
     }
@@ -531,7 +569,9 @@ async fn locations_are_remembered_until_a_reader_asks_anew() {
             generation: loan.generation,
         }],
     };
-    let read = async |rig: &Rig| rig.call(Rig::lookup(&bucket, "k")).await.unwrap().layout.unwrap().locations;
+    let read = async |rig: &Rig| {
+        rig.call(Rig::lookup(&bucket, "k")).await.unwrap().layout.unwrap().locations
+    };
     // The location comes from the open lease.
     assert_eq!(read(&rig).await[0].replicas[0].datanode.id, DatanodeId::default());
     assert_eq!(scm.state.lock().located, 0);
@@ -566,7 +606,9 @@ async fn read_tokens_are_renewed_for_blocks_that_live() {
     let keys = vec![(key("k"), WriteCondition::None)];
     for blocks in [vec![(block, 11)], vec![(block, 10), (lent, 10)]] {
         let refused = rig.call(RenewTokens { blocks }).await.unwrap_err();
-        assert!(matches!(refused, CallError::Failed(failure) if failure.status == Status::NotFound));
+        assert!(
+            matches!(refused, CallError::Failed(failure) if failure.status == Status::NotFound)
+        );
     }
     rig.call(DeleteKeys { context, bucket, keys, versions: Vec::new() }).await.unwrap();
     let refused = rig.call(RenewTokens { blocks: vec![(block, 10)] }).await.unwrap_err();
@@ -586,8 +628,12 @@ async fn an_empty_container_goes_once_nothing_names_it() {
     let lease = scm.state.lock().leases[0].id;
     until("the lease is returned", || scm.state.lock().returned.contains(&lease)).await;
     let done = |om: &meta::Om| {
-        let worker =
-            om.status().unwrap().workers.into_iter().find(|worker| worker.name == "container retirement");
+        let worker = om
+            .status()
+            .unwrap()
+            .workers
+            .into_iter()
+            .find(|worker| worker.name == "container retirement");
         worker.unwrap().last_turn_ms
     };
     let context = rig.context();
@@ -623,23 +669,31 @@ async fn operators_see_namespace_keys_and_containers() {
         };
         rig.call(bucket.clone()).await.unwrap();
         let source = Some((name("hive"), name("tables")));
-        let link = CreateNamespaceBucket { volume: name("s3v"), name: name("shown"), source, ..bucket };
+        let link =
+            CreateNamespaceBucket { volume: name("s3v"), name: name("shown"), source, ..bucket };
         rig.call(link).await.unwrap();
     }
-    let mut info = rig.call(GetBucket { name: name("shown"), authority: Default::default() }).await.unwrap();
+    let mut info =
+        rig.call(GetBucket { name: name("shown"), authority: Default::default() }).await.unwrap();
     while info.replication != Replication::Three {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-        info = rig.call(GetBucket { name: name("shown"), authority: Default::default() }).await.unwrap();
+        info = rig
+            .call(GetBucket { name: name("shown"), authority: Default::default() })
+            .await
+            .unwrap();
     }
     let bucket = bucket_ref(info);
     let loan = rig.loan(4).await;
     rig.put(&bucket, "k", vec![entry(&loan, 0, 60), entry(&loan, 1, 30)]).await;
     let large = rig.commit_request(&bucket, "large", vec![entry(&loan, 2, 50)]);
     let refused = rejected(rig.call(large).await);
-    assert!(matches!(refused, Rejection::QuotaExceeded { limit: 100, wanted: 140, .. }), "{refused}");
+    assert!(
+        matches!(refused, Rejection::QuotaExceeded { limit: 100, wanted: 140, .. }),
+        "{refused}"
+    );
 
-    // A gateway can ask this before it receives the body: for a new key, for one that is replaced, and for a
-    // part.
+    // A gateway can ask this before it receives the body: for a new key, for one that is replaced,
+    // and for a part.
     for (name, bytes, wanted) in [("large", 11, 101), ("k", 101, 101), ("", 20, 110)] {
         let ask = |bytes| CheckQuota {
             bucket: bucket.clone(),
@@ -684,7 +738,10 @@ async fn operators_see_namespace_keys_and_containers() {
     let three = OmConfig { default_replication: Replication::Three, ..config(&dir) };
     let rig = Rig::open_with(three, Arc::default()).await;
     assert_eq!(
-        rig.call(GetBucket { name: name("shown"), authority: Default::default() }).await.unwrap().replication,
+        rig.call(GetBucket { name: name("shown"), authority: Default::default() })
+            .await
+            .unwrap()
+            .replication,
         Replication::One
     );
     rig.om.shutdown().await;
@@ -715,7 +772,8 @@ async fn while_space_is_short_freed_blocks_wait_only_for_readers_with_leave() {
     const HOUR_MS: u64 = 3_600_000;
     let dir = TempDir::new().unwrap();
     let scm = Arc::new(FakeScm::default());
-    let rig = Rig::open_with(OmConfig { delete_grace_ms: HOUR_MS, ..config(&dir) }, scm.clone()).await;
+    let rig =
+        Rig::open_with(OmConfig { delete_grace_ms: HOUR_MS, ..config(&dir) }, scm.clone()).await;
     let grace_ms = async || rig.call(GetOmOverview {}).await.unwrap().delete_grace_ms.unwrap();
     assert_eq!(grace_ms().await, HOUR_MS);
     for (is_space_short, is_right) in [(true, true), (false, false)] {
@@ -737,7 +795,8 @@ async fn a_grace_that_an_operator_chose_is_kept_while_space_is_short() {
     let dir = TempDir::new().unwrap();
     let scm = Arc::new(FakeScm::default());
     scm.state.lock().is_space_short = true;
-    let rig = Rig::open_with(OmConfig { delete_grace_ms: DAY_MS, ..config(&dir) }, scm.clone()).await;
+    let rig =
+        Rig::open_with(OmConfig { delete_grace_ms: DAY_MS, ..config(&dir) }, scm.clone()).await;
     // When the second comparison of leases begins, OM has processed the answer to the first.
     let mut turns = 0;
     while scm.state.lock().syncs < 2 {

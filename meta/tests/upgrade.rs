@@ -1,10 +1,12 @@
 //! Starts OM on a directory that was written before buckets could be versioned.
 //!
-//! `upgrade/before_versions.txt` has the bytes of its files. A line names a file and its length. Each line after
-//! it has an offset and the bytes there, in hexadecimal, and how often they are repeated. All other bytes are
-//! zero. An earlier version of the program wrote the directory, so the bytes never change.
+//! `upgrade/before_versions.txt` has the bytes of its files. A line names a file and its length.
+//! Each line after it has an offset and the bytes there, in hexadecimal, and how often they are
+//! repeated. All other bytes are zero. An earlier version of the program wrote the directory, so
+//! the bytes never change.
 //!
-//! The bucket `old` has a tag and four keys. Two of them are only in the log, because the program was killed.
+//! The bucket `old` has a tag and four keys. Two of them are only in the log, because the program
+//! was killed.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot be set up has failed")]
 
@@ -22,8 +24,8 @@ use wire::block::Replication;
 use wire::ids::{BlockId, ContainerId, LocalId, SessionId};
 use wire::names::BucketName;
 use wire::om::{
-    BucketRef, CreateBucket, DeleteKeys, GetBucket, GetBucketConfig, ListVersions, LookupKey, Rejection,
-    SetBucketVersioning, VersionItem, VersionName, WriteCondition, WriteContext,
+    BucketRef, CreateBucket, DeleteKeys, GetBucket, GetBucketConfig, ListVersions, LookupKey,
+    Rejection, SetBucketVersioning, VersionItem, VersionName, WriteCondition, WriteContext,
 };
 use wire::scm::{GrantLease, ScmRequest};
 use wire::version_id::VersionIdKey;
@@ -81,7 +83,9 @@ async fn list(rig: &Rig, bucket: &BucketRef) -> Vec<(String, VersionName, bool)>
     let items = rig.call(request).await.unwrap().items.into_iter();
     let shown = items.map(|item| match item {
         VersionItem::Object { key, head, is_latest } => (key.to_string(), head.name(), is_latest),
-        VersionItem::Marker { key, marker, is_latest } => (key.to_string(), marker.name(), is_latest),
+        VersionItem::Marker { key, marker, is_latest } => {
+            (key.to_string(), marker.name(), is_latest)
+        }
         VersionItem::Prefix(prefix) => panic!("{prefix} in a listing without delimiter"),
     });
     shown.collect()
@@ -115,8 +119,10 @@ async fn keys_of_a_former_version_are_there_and_can_be_versioned() {
         options: Default::default(),
     };
     assert_eq!(rig.call(again).await.unwrap().id, info.id);
-    let document =
-        GetBucketConfig { bucket: bucket_ref(info.clone()), kind: info.settings.documents[0].clone() };
+    let document = GetBucketConfig {
+        bucket: bucket_ref(info.clone()),
+        kind: info.settings.documents[0].clone(),
+    };
     assert_eq!(rig.call(document).await.unwrap().unwrap(), "<Tagging/>");
 
     let bucket = bucket_ref(info);
@@ -126,7 +132,10 @@ async fn keys_of_a_former_version_are_there_and_can_be_versioned() {
     for (name, size, count) in KEYS {
         let (found, blocks) = read(&rig, &bucket, name, None).await.unwrap();
         assert_eq!((found, blocks.len()), (size, count), "{name}");
-        assert_eq!(read(&rig, &bucket, name, Some(VersionName::Null)).await.unwrap(), (size, blocks.clone()));
+        assert_eq!(
+            read(&rig, &bucket, name, Some(VersionName::Null)).await.unwrap(),
+            (size, blocks.clone())
+        );
         old_blocks.push(blocks);
     }
 
@@ -141,7 +150,9 @@ async fn keys_of_a_former_version_are_there_and_can_be_versioned() {
     }
     let context = rig.context();
     let keys = vec![(key("one"), WriteCondition::None)];
-    rig.call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() }).await.unwrap();
+    rig.call(DeleteKeys { context, bucket: bucket.clone(), keys, versions: Vec::new() })
+        .await
+        .unwrap();
     rig.om.shutdown().await;
     drop(rig);
 
@@ -150,7 +161,10 @@ async fn keys_of_a_former_version_are_there_and_can_be_versioned() {
     until("its block is handed over", || scm.state.lock().deleted.contains(&DELETED)).await;
     for ((name, size, _), blocks) in KEYS.into_iter().zip(old_blocks) {
         assert!(blocks.iter().all(|block| !scm.state.lock().deleted.contains(block)), "{name}");
-        assert_eq!(read(&rig, &bucket, name, Some(VersionName::Null)).await.unwrap(), (size, blocks));
+        assert_eq!(
+            read(&rig, &bucket, name, Some(VersionName::Null)).await.unwrap(),
+            (size, blocks)
+        );
         let now = read(&rig, &bucket, name, None).await;
         match name {
             "one" => assert!(matches!(now, Err(CallError::Rejected(Rejection::IsDeleteMarker(_))))),

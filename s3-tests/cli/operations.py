@@ -1,16 +1,19 @@
 #!/usr/bin/env python3
-"""Runs the commands of the documentation: every `sh` and `python` block of the pages in `RUNS`, on loopback.
+"""Runs the commands of the documentation: every `sh` and `python` block of the pages in `RUNS`, on
+loopback.
 
     python3 s3-tests/cli/operations.py --binary target/debug/ferrozone
 
-The pages of a run share one shell, and their blocks run in order. A block that fails ends the run. A `text` block shows
-part of what the block before it prints. Each of its lines must have been printed, except that numbers, ids, sizes and
-ages may differ and `...` stands for any text.
+The pages of a run share one shell, and their blocks run in order. A block that fails ends the run.
+A `text` block shows part of what the block before it prints. Each of its lines must have been
+printed, except that numbers, ids, sizes and ages may differ and `...` stands for any text.
 
-The pages' hosts 127.0.0.N are replaced by those of another network in 127/8, which is all loopback. So parallel runs
-and the user's own servers do not conflict. Environment variables make deadlines shorter than in production.
+The pages' hosts 127.0.0.N are replaced by those of another network in 127/8, which is all loopback.
+So parallel runs and the user's own servers do not conflict. Environment variables make deadlines
+shorter than in production.
 
-The programs that the pages use come from s3-tests/requirements*.txt; curl and restic come from the system.
+The programs that the pages use come from s3-tests/requirements*.txt; curl and restic come from the
+system.
 
 Prints `N passed, N failed` at the end. Each block is one test.
 """
@@ -47,12 +50,19 @@ SETTINGS = {
     "FERROZONE_ADMIN__DISK_FULL_PERCENT": "100",
     "FERROZONE_LOG": "warn",
 }
-# The ports of a server without a configuration, in our own network. The configurations of a cluster name their own.
-ADDRESSES = {"FERROZONE_S3__ADDRESS": 9000, "FERROZONE_ADMIN__ADDRESS": 9001, "FERROZONE_CONSOLE__ADDRESS": 9003}
+# The ports of a server without a configuration, in our own network. The configurations of a cluster
+# name their own.
+ADDRESSES = {
+    "FERROZONE_S3__ADDRESS": 9000,
+    "FERROZONE_ADMIN__ADDRESS": 9001,
+    "FERROZONE_CONSOLE__ADDRESS": 9003,
+}
 
 
 def blocks(text):
-    """Returns (line, code, expected) for each block that runs. `expected` is the `text` block that follows, or None."""
+    """Returns (line, code, expected) for each block that runs. `expected` is the `text` block that
+    follows, or None.
+    """
     found = []
     for match in FENCE.finditer(text):
         kind, code = match.group(1), match.group(2)
@@ -93,29 +103,42 @@ def steps(trace):
 
 
 class Shell:
-    """A bash for a whole run, so that functions and variables of a block can be used in later ones."""
+    """A bash for a whole run, so that functions and variables of a block can be used in later
+    ones.
+    """
 
     def __init__(self, directory, environment):
         self.directory = directory
         self.process = subprocess.Popen(
-            ["bash"], cwd=directory, env=environment, text=True, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL, start_new_session=True,
+            ["bash"],
+            cwd=directory,
+            env=environment,
+            text=True,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
         )
         self.count = 0
 
     def run(self, code):
-        """Runs a block and returns exit code and output. The output is a file, since servers may keep it open."""
+        """Runs a block and returns exit code and output. The output is a file, since servers may
+        keep it open.
+        """
         self.count += 1
         script, output, status, trace = (
             self.directory / f".block{self.count}{end}" for end in ("", ".out", ".status", ".trace")
         )
-        # The trap notes the failure of any command. A subshell with `set -e` would lose the block's functions.
+        # The trap notes the failure of any command. A subshell with `set -e` would lose the block's
+        # functions.
         tracing = f"exec 9> {trace}\nBASH_XTRACEFD=9\nPS4='+ $EPOCHREALTIME '\nset -x\n"
         script.write_text(f"trap 'failed=$?' ERR\nfailed=0\n{tracing}{code}\nset +x\ntrap - ERR\n")
         # The manual's function `well` writes here what it waits for.
         waited_for = self.directory / "status"
         waited_for.unlink(missing_ok=True)
-        self.process.stdin.write(f". {script} > {output} 2>&1; echo $failed > {status}.new; mv {status}.new {status}\n")
+        self.process.stdin.write(
+            f". {script} > {output} 2>&1; echo $failed > {status}.new; mv {status}.new {status}\n"
+        )
         self.process.stdin.flush()
         end = time.monotonic() + BLOCK_DEADLINE_S
         while not status.exists():
@@ -146,7 +169,11 @@ def run(pages, arguments):
     own = network()
     environment = {
         # Credentials and settings of whoever runs this are not part of it.
-        **{name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "FERROZONE_"))},
+        **{
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith(("AWS_", "FERROZONE_"))
+        },
         **SETTINGS,
         "HOME": str(directory),
         "PATH": f"{directory / 'bin'}:{os.environ['PATH']}",
@@ -156,7 +183,9 @@ def run(pages, arguments):
     passed = failed = 0
     shell = Shell(directory, environment)
     try:
-        for page, (line, code, expected) in [(page, block) for page in pages for block in blocks((DOCS / page).read_text())]:
+        for page, (line, code, expected) in [
+            (page, block) for page in pages for block in blocks((DOCS / page).read_text())
+        ]:
             began = time.monotonic()
             status, printed = shell.run(code.replace("127.0.0.", own))
             printed = printed.replace(own, "127.0.0.")
@@ -167,14 +196,18 @@ def run(pages, arguments):
             print(f"{'ok  ' if good else 'FAIL'} {page}:{line} ({took:.1f} s)", flush=True)
             if not good or arguments.verbose:
                 print("".join(f"    $ {word}\n" for word in code.splitlines()), end="")
-                print("".join(f"    | {word}\n" for word in printed.splitlines()), end="", flush=True)
+                print(
+                    "".join(f"    | {word}\n" for word in printed.splitlines()), end="", flush=True
+                )
             for word in absent:
                 print(f"    not printed: {word}")
             if status != 0:
                 print(f"    exit code {status}; what follows rests on it")
                 for log in sorted(directory.glob("*.log")):
                     tail = log.read_text(errors="replace").splitlines()[-15:]
-                    print(f"    {log.name}:\n" + "".join(f"      {word}\n" for word in tail), end="")
+                    print(
+                        f"    {log.name}:\n" + "".join(f"      {word}\n" for word in tail), end=""
+                    )
                 break
     finally:
         shell.close()
@@ -190,7 +223,12 @@ def main():
     parser.add_argument("--binary", type=pathlib.Path, required=True)
     parser.add_argument("--verbose", action="store_true", help="print what every block prints")
     parser.add_argument("--keep", action="store_true", help="keep the directory of the run")
-    parser.add_argument("pages", nargs="*", metavar="PAGE", help="only the runs with these pages, such as tutorial.md")
+    parser.add_argument(
+        "pages",
+        nargs="*",
+        metavar="PAGE",
+        help="only the runs with these pages, such as tutorial.md",
+    )
     arguments = parser.parse_args()
     runs = [pages for pages in RUNS if not arguments.pages or set(pages) & set(arguments.pages)]
     counts = [run(pages, arguments) for pages in runs]

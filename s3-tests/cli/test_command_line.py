@@ -1,4 +1,6 @@
-"""The commands `ferrozone mb | ls | du | cp | mv | cat | rm | rb | share` and `sh key`, run against the test server."""
+"""The commands `ferrozone mb | ls | du | cp | mv | cat | rm | rb | share` and `sh key`, run against
+the test server.
+"""
 
 import contextlib
 import datetime
@@ -24,7 +26,9 @@ PART = 16 << 20
 def data_dir(server):
     # In a cluster each node has a directory below this one.
     files = {file: json.loads(file.read_text()) for file in server.data.rglob("endpoints.json")}
-    return str(next(file.parent for file, endpoints in files.items() if endpoints["s3"] == server.endpoint))
+    return str(
+        next(file.parent for file, endpoints in files.items() if endpoints["s3"] == server.endpoint)
+    )
 
 
 @pytest.fixture
@@ -45,7 +49,11 @@ def versioned(s3, bucket):
 def versions_of(s3, bucket):
     """Returns the ids of all versions and delete markers."""
     pages = s3.get_paginator("list_object_versions").paginate(Bucket=bucket)
-    return {entry["VersionId"] for page in pages for entry in page.get("Versions", []) + page.get("DeleteMarkers", [])}
+    return {
+        entry["VersionId"]
+        for page in pages
+        for entry in page.get("Versions", []) + page.get("DeleteMarkers", [])
+    }
 
 
 def test_a_bucket_from_its_making_to_its_end(run, s3, tmp_path):
@@ -88,7 +96,9 @@ def test_long_files_and_streams_go_in_parts(run, s3, bucket, tmp_path):
 
 def test_folders_are_copied_both_ways(run, s3, bucket, tmp_path):
     source, target = tmp_path / "source", tmp_path / "target"
-    files = {f"{folder}{n}": pattern(n * 1000, n) for folder in ("", "x/", "x/y/") for n in range(5)}
+    files = {
+        f"{folder}{n}": pattern(n * 1000, n) for folder in ("", "x/", "x/y/") for n in range(5)
+    }
     for name, data in files.items():
         (source / name).parent.mkdir(parents=True, exist_ok=True)
         (source / name).write_bytes(data)
@@ -96,17 +106,32 @@ def test_folders_are_copied_both_ways(run, s3, bucket, tmp_path):
     run("cp", "-r", str(source), f"s3://{bucket}/tree")
     assert keys_of(s3, bucket) == sorted(f"tree/{name}" for name in files)
     run("cp", "-r", f"s3://{bucket}/tree", str(target))
-    assert {str(path.relative_to(target)): path.read_bytes() for path in target.rglob("*") if path.is_file()} == files
+    assert {
+        str(path.relative_to(target)): path.read_bytes()
+        for path in target.rglob("*")
+        if path.is_file()
+    } == files
 
 
 def test_a_closed_output_interrupts_no_work(s3, bucket, tmp_path, client_environment):
-    """`ferrozone cp -r ... | head` copies everything, and `ferrozone rm -r ... | head` deletes everything."""
+    """`ferrozone cp -r ... | head` copies everything, and `ferrozone rm -r ... | head` deletes
+    everything.
+    """
     for n in range(50):
         (tmp_path / f"{n:02}").write_bytes(pattern(1000, n))
     reader, closed = os.pipe()
     os.close(reader)
-    for words, left in [(("cp", "-r", str(tmp_path), f"s3://{bucket}/"), 50), (("rm", "-r", f"s3://{bucket}"), 0)]:
-        done = subprocess.run([servers.binary(), *words], env=client_environment, stdout=closed, stderr=subprocess.PIPE, timeout=120)
+    for words, left in [
+        (("cp", "-r", str(tmp_path), f"s3://{bucket}/"), 50),
+        (("rm", "-r", f"s3://{bucket}"), 0),
+    ]:
+        done = subprocess.run(
+            [servers.binary(), *words],
+            env=client_environment,
+            stdout=closed,
+            stderr=subprocess.PIPE,
+            timeout=120,
+        )
         assert (done.returncode, done.stderr, len(keys_of(s3, bucket))) == (0, b"", left)
     os.close(closed)
 
@@ -115,15 +140,26 @@ def test_a_closed_output_interrupts_no_work(s3, bucket, tmp_path, client_environ
 def test_a_closed_output_ends_a_download(server, s3, bucket, client_environment):
     def bytes_read():
         with urllib.request.urlopen(server.admin + "/metrics") as answer:
-            found = re.search(r"^datanode_block_read_bytes_total (\d+)", answer.read().decode(), re.M)
+            found = re.search(
+                r"^datanode_block_read_bytes_total (\d+)", answer.read().decode(), re.M
+            )
         return int(found[1]) if found else 0
 
     s3.put_object(Bucket=bucket, Key="long", Body=bytes(64 << 20))
     reader, closed = os.pipe()
     os.close(reader)
-    for words in [("cat", f"s3://{bucket}/long"), ("sh", "--data-dir", str(server.data), "key", "cat", f"/s3v/{bucket}/long")]:
+    for words in [
+        ("cat", f"s3://{bucket}/long"),
+        ("sh", "--data-dir", str(server.data), "key", "cat", f"/s3v/{bucket}/long"),
+    ]:
         before = bytes_read()
-        done = subprocess.run([servers.binary(), *words], env=client_environment, stdout=closed, stderr=subprocess.PIPE, timeout=120)
+        done = subprocess.run(
+            [servers.binary(), *words],
+            env=client_environment,
+            stdout=closed,
+            stderr=subprocess.PIPE,
+            timeout=120,
+        )
         assert (done.returncode, done.stderr) == (0, b"")
         assert 0 < bytes_read() - before < 48 << 20, words
     os.close(closed)
@@ -135,7 +171,9 @@ def test_a_key_cannot_leave_its_folder(run, s3, bucket, tmp_path):
     target = tmp_path / "deep" / "target"
     error = run("cp", "-r", f"s3://{bucket}/p", str(target), code=1)
     assert "outside" in error and "1 file could not be copied" in error
-    assert [str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()] == ["deep/target/fine"]
+    assert [str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()] == [
+        "deep/target/fine"
+    ]
 
 
 BESIDE_PHOTOS = ["photos", "photos-2025/a", "photos.zip", "photos0"]
@@ -153,9 +191,14 @@ def test_rm_deletes_only_the_folder(run, s3, bucket, folder):
 def test_a_dry_run_of_rm_deletes_nothing(run, s3, versioned):
     ids = [s3.put_object(Bucket=versioned, Key=key, Body=b"")["VersionId"] for key in ("p/a", "pa")]
     address = f"s3://{versioned}/p/a"
-    assert run("rm", "--dry-run", "-r", f"s3://{versioned}/p").decode() == f"would delete {address}\n"
+    assert (
+        run("rm", "--dry-run", "-r", f"s3://{versioned}/p").decode() == f"would delete {address}\n"
+    )
     assert run("rm", "--dry-run", address).decode() == f"would delete {address}\n"
-    assert run("rm", "--dry-run", f"--version-id={ids[0]}", address).decode() == f"would delete {address} version {ids[0]}\n"
+    assert (
+        run("rm", "--dry-run", f"--version-id={ids[0]}", address).decode()
+        == f"would delete {address} version {ids[0]}\n"
+    )
     assert versions_of(s3, versioned) == set(ids)
 
 
@@ -173,7 +216,9 @@ def test_cp_copies_only_the_folder(run, s3, bucket, tmp_path):
 def test_a_folder_that_goes_up_does_not_overwrite_itself(run, s3, bucket, command):
     for key in ("a/a/x", "a/x"):
         s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
-    assert "an object of the source" in run(command, "-r", f"s3://{bucket}/a", f"s3://{bucket}", code=1)
+    assert "an object of the source" in run(
+        command, "-r", f"s3://{bucket}/a", f"s3://{bucket}", code=1
+    )
     assert (body_of(s3, bucket, "x"), body_of(s3, bucket, "a/a/x")) == (b"a/x", b"a/a/x")
 
 
@@ -183,13 +228,19 @@ def test_the_longest_file_names_are_fetched(run, s3, bucket, tmp_path, command):
     for name in names:
         s3.put_object(Bucket=bucket, Key=name, Body=b"same")
     run(*command.split(), f"s3://{bucket}", str(tmp_path / "back"))
-    assert {path.name: path.read_bytes() for path in (tmp_path / "back").iterdir()} == dict.fromkeys(names, b"same")
+    assert {
+        path.name: path.read_bytes() for path in (tmp_path / "back").iterdir()
+    } == dict.fromkeys(names, b"same")
 
 
 @pytest.mark.parametrize("command", ["cp -r", "mv -r", "sync"])
-def test_content_under_the_name_of_a_folder_is_not_skipped_silently(run, s3, bucket, tmp_path, command):
+def test_content_under_the_name_of_a_folder_is_not_skipped_silently(
+    run, s3, bucket, tmp_path, command
+):
     s3.put_object(Bucket=bucket, Key="odd/", Body=b"content")
-    assert "cannot become a file" in run(*command.split(), f"s3://{bucket}", str(tmp_path / "back"), code=1)
+    assert "cannot become a file" in run(
+        *command.split(), f"s3://{bucket}", str(tmp_path / "back"), code=1
+    )
 
 
 def test_files_and_objects_move(run, s3, bucket, tmp_path):
@@ -201,7 +252,10 @@ def test_files_and_objects_move(run, s3, bucket, tmp_path):
     assert keys_of(s3, bucket) == ["a/long", "a/x/y"] and not [*tmp_path.rglob("*y")]
     s3.put_object(Bucket=bucket, Key="ab/x/y", Body=b"another")
     planned = run("mv", "-r", "--dry-run", f"s3://{bucket}/a", f"s3://{bucket}/b").decode()
-    assert f"would move s3://{bucket}/a/x/y to s3://{bucket}/b/x/y\n" in planned and len(keys_of(s3, bucket)) == 3
+    assert (
+        f"would move s3://{bucket}/a/x/y to s3://{bucket}/b/x/y\n" in planned
+        and len(keys_of(s3, bucket)) == 3
+    )
     report = json.loads(run("mv", "-r", "--json", f"s3://{bucket}/a", f"s3://{bucket}/b"))
     assert report == {"dry_run": False, "moved": 2, "failed": 0}
     run("mv", f"s3://{bucket}/b/x/y", f"s3://{bucket}/c")
@@ -213,7 +267,9 @@ def test_files_and_objects_move(run, s3, bucket, tmp_path):
 def test_a_move_loses_nothing(run, s3, bucket, tmp_path, data_dir):
     for key in ("p/k", "p/../k"):
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
-    assert "both the source and the target" in run("mv", f"s3://{bucket}/p/k", f"s3://{bucket}/p/", code=1)
+    assert "both the source and the target" in run(
+        "mv", f"s3://{bucket}/p/k", f"s3://{bucket}/p/", code=1
+    )
     assert "lies within" in run("mv", "-r", f"s3://{bucket}/p", f"s3://{bucket}/p/q", code=1)
     (tmp_path / "k").mkdir()
     assert "there is a folder" in run("mv", "-r", f"s3://{bucket}/p", str(tmp_path), code=1)
@@ -226,11 +282,16 @@ def test_a_move_loses_nothing(run, s3, bucket, tmp_path, data_dir):
 
 @pytest.mark.parametrize("length", [1000, PART + 1])
 @pytest.mark.slow
-def test_a_file_that_keeps_changing_is_not_taken_for_stored(s3, bucket, tmp_path, client_environment, length):
+def test_a_file_that_keeps_changing_is_not_taken_for_stored(
+    s3, bucket, tmp_path, client_environment, length
+):
     log = tmp_path / "log"
     log.write_bytes(bytes(length))
     words = [servers.binary(), "mv", str(log), f"s3://{bucket}/log"]
-    with open(log, "ab", buffering=0) as file, subprocess.Popen(words, env=client_environment, stderr=subprocess.PIPE) as process:
+    with (
+        open(log, "ab", buffering=0) as file,
+        subprocess.Popen(words, env=client_environment, stderr=subprocess.PIPE) as process,
+    ):
         while process.poll() is None:
             file.write(b"x")
         assert process.returncode == 1 and b"changed while it was sent" in process.stderr.read()
@@ -245,7 +306,9 @@ def test_a_prefix_becomes_what_it_was(sh_key, s3, versioned):
     then = s3.head_object(Bucket=bucket, Key="p2")["LastModified"]
     # Versions have their time in whole seconds.
     next_second = then + datetime.timedelta(seconds=1)
-    wait_until("the next second", lambda: datetime.datetime.now(datetime.timezone.utc) >= next_second)
+    wait_until(
+        "the next second", lambda: datetime.datetime.now(datetime.timezone.utc) >= next_second
+    )
     for key in ("p/changed", "p/added", "p2"):
         s3.put_object(Bucket=bucket, Key=key, Body=b"new")
     s3.delete_object(Bucket=bucket, Key="p/deleted")
@@ -255,15 +318,24 @@ def test_a_prefix_becomes_what_it_was(sh_key, s3, versioned):
     before = versions_of(s3, bucket)
     restore = ("restore", f"/s3v/{bucket}/p/", "--at", then.isoformat())
     planned = sh_key(*restore, "--dry-run")
-    assert f"would restore /s3v/{bucket}/p/deleted as of " in planned and f"would delete /s3v/{bucket}/p/added\n" in planned
-    assert planned.endswith("Nothing was changed: 3 to restore, 1 to delete, 1 unchanged, 0 failed\n")
+    assert (
+        f"would restore /s3v/{bucket}/p/deleted as of " in planned
+        and f"would delete /s3v/{bucket}/p/added\n" in planned
+    )
+    assert planned.endswith(
+        "Nothing was changed: 3 to restore, 1 to delete, 1 unchanged, 0 failed\n"
+    )
     assert versions_of(s3, bucket) == before
 
     assert sh_key(*restore).endswith("3 restored, 1 deleted, 1 unchanged, 0 failed\n")
     assert keys_of(s3, bucket) == ["p/changed", "p/deleted", "p/described", "p/same", "p2"]
     for key in ("p/changed", "p/deleted", "p/described"):
         found = s3.get_object(Bucket=bucket, Key=key)
-        assert (found["Body"].read(), found["Metadata"], found["TagCount"]) == (b"old", {"a": "1"}, 1), key
+        assert (found["Body"].read(), found["Metadata"], found["TagCount"]) == (
+            b"old",
+            {"a": "1"},
+            1,
+        ), key
     assert body_of(s3, bucket, "p2") == b"new", "it is not below p/"
     after = versions_of(s3, bucket)
     assert after > before and len(after) == len(before) + 4
@@ -281,9 +353,13 @@ def test_deleted_keys_come_back(run, sh_key, s3, versioned):
     first = sh_key("versions", f"/s3v/{bucket}/p/a").splitlines()
     assert len(first) == 3 and first[1].endswith("deleted  latest") and first[2].endswith("3 B")
     assert "There are more" in sh_key("versions", f"/s3v/{bucket}/")
-    assert sh_key("undelete", f"/s3v/{bucket}/p/").endswith("2 restored, 0 deleted, 0 unchanged, 0 failed\n")
+    assert sh_key("undelete", f"/s3v/{bucket}/p/").endswith(
+        "2 restored, 0 deleted, 0 unchanged, 0 failed\n"
+    )
     assert keys_of(s3, bucket) == ["p/a", "p/b"] and body_of(s3, bucket, "p/b") == b"p/b"
-    assert "1 restored, 0 deleted, 2 unchanged" in sh_key("undelete", "--prefix", f"/s3v/{bucket}/p")
+    assert "1 restored, 0 deleted, 2 unchanged" in sh_key(
+        "undelete", "--prefix", f"/s3v/{bucket}/p"
+    )
     assert keys_of(s3, bucket) == ["p/a", "p/b", "pc"]
 
     s3.delete_object(Bucket=bucket, Key="never")
@@ -312,7 +388,11 @@ def test_a_locked_version_keeps_its_bucket(run, s3):
     s3.put_object(Bucket=bucket, Key="free", Body=b"x")
     s3.put_object(Bucket=bucket, Key="held", Body=b"x", ObjectLockLegalHoldStatus="ON")
     error = run("rb", "--force", f"s3://{bucket}", code=1)
-    assert "held version" in error and "protected by object lock" in error and "was not removed" in error
+    assert (
+        "held version" in error
+        and "protected by object lock" in error
+        and "was not removed" in error
+    )
     assert keys_of(s3, bucket) == ["held"]
     s3.put_object_legal_hold(Bucket=bucket, Key="held", LegalHold={"Status": "OFF"})
     run("rb", "--force", f"s3://{bucket}")
@@ -329,11 +409,20 @@ def test_folders_have_sizes(run, s3, versioned):
         lines = [json.loads(line) for line in run("du", "--json", *words).splitlines()]
         return {line.pop("prefix"): line for line in lines if line.pop("bucket") == bucket}
 
-    assert usage(f"s3://{bucket}") == {"a/": {"size": 1050, "objects": 2}, "": {"size": 1054, "objects": 3}}
+    assert usage(f"s3://{bucket}") == {
+        "a/": {"size": 1050, "objects": 2},
+        "": {"size": 1054, "objects": 3},
+    }
     assert list(usage(f"s3://{bucket}/a", "--depth", "2")) == ["a/b/", "a/", "a"]
     assert usage() == {"": {"size": 1054, "objects": 3}}
     with_versions = usage(f"s3://{bucket}", "--versions")
-    assert with_versions["c/"] == {"size": 0, "objects": 0, "older_size": 300, "older_versions": 1, "delete_markers": 1}
+    assert with_versions["c/"] == {
+        "size": 0,
+        "objects": 0,
+        "older_size": 300,
+        "older_versions": 1,
+        "delete_markers": 1,
+    }
     assert (with_versions[""]["older_size"], with_versions[""]["objects"]) == (320, 3)
     assert f"1.0 KiB          3  s3://{bucket}\n" in run("du", f"s3://{bucket}").decode()
     assert "no key" in run("du", f"s3://{bucket}/x", code=1)
@@ -345,7 +434,9 @@ def test_a_link_fetches_and_stores(run, s3, bucket):
         assert answer.read() == b"hello"
     link = json.loads(run("share", "--upload", "--json", "--expires", "7d", f"s3://{bucket}/new"))
     assert link["method"] == "PUT"
-    urllib.request.urlopen(urllib.request.Request(link["url"], data=b"stored", method="PUT")).close()
+    urllib.request.urlopen(
+        urllib.request.Request(link["url"], data=b"stored", method="PUT")
+    ).close()
     assert body_of(s3, bucket, "new") == b"stored"
     # The signature covers the method and the address.
     with pytest.raises(urllib.error.HTTPError, match="403"):
@@ -366,7 +457,9 @@ def test_the_cluster_is_watched(run, server, client_environment):
     once = run(*words).decode()
     assert "datanodes" in once and "CONTAINERS" in once and "\x1b" not in once
     screen, terminal = pty.openpty()
-    with subprocess.Popen([servers.binary(), *words, "--every", "1"], env=client_environment, stdout=terminal) as process:
+    with subprocess.Popen(
+        [servers.binary(), *words, "--every", "1"], env=client_environment, stdout=terminal
+    ) as process:
         os.close(terminal)
         shown = b""
         while shown.count(b"Ctrl-C ends") < 2:

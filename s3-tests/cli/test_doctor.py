@@ -17,7 +17,9 @@ import pytest
 
 from harness import server as servers
 
-pytestmark = pytest.mark.skipif(servers.is_cluster(), reason="the checks do not depend on the cluster under test")
+pytestmark = pytest.mark.skipif(
+    servers.is_cluster(), reason="the checks do not depend on the cluster under test"
+)
 
 
 @pytest.fixture
@@ -27,18 +29,26 @@ def doctor(client_environment, tmp_path):
         if config is not None:
             (tmp_path / "node.toml").write_text(config)
             words = (*words, "--config", str(tmp_path / "node.toml"))
-        lower = (lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))) if limit else None
+        lower = (
+            (lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))) if limit else None
+        )
         command = [servers.binary(), "doctor", "--json", *map(str, words)]
         environment = client_environment | (environment or {})
-        done = subprocess.run(command, env=environment, capture_output=True, timeout=60, preexec_fn=lower)
+        done = subprocess.run(
+            command, env=environment, capture_output=True, timeout=60, preexec_fn=lower
+        )
         assert done.stdout, done.stderr
         findings = json.loads(done.stdout)
-        assert done.returncode == any(finding["verdict"] == "problem" for finding in findings), done.stderr
+        assert done.returncode == any(finding["verdict"] == "problem" for finding in findings), (
+            done.stderr
+        )
         assert all((finding["verdict"] == "ok") == (not finding["remedy"]) for finding in findings)
         faults = {}
         for finding in findings:
             if finding["verdict"] != "ok":
-                faults[finding["about"]] = faults.get(finding["about"], "") + finding["found"] + "\n"
+                faults[finding["about"]] = (
+                    faults.get(finding["about"], "") + finding["found"] + "\n"
+                )
         return faults
 
     return doctor
@@ -46,13 +56,17 @@ def doctor(client_environment, tmp_path):
 
 @pytest.fixture
 def instead(tmp_path):
-    """Makes an environment in which a program calls this C code instead of the C library's function of the same name."""
+    """Makes an environment in which a program calls this C code instead of the C library's function
+    of the same name.
+    """
     if not shutil.which("cc"):
         pytest.skip("there is no C compiler")
 
     def instead(code):
         (tmp_path / "instead.c").write_text(code)
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", "instead.so", "instead.c"], cwd=tmp_path, check=True)
+        subprocess.run(
+            ["cc", "-shared", "-fPIC", "-o", "instead.so", "instead.c"], cwd=tmp_path, check=True
+        )
         return {"LD_PRELOAD": str(tmp_path / "instead.so")}
 
     return instead
@@ -68,14 +82,18 @@ def node(*peers, more=""):
 
 
 class Proxy:
-    """A reverse proxy with a fault: `change` gets the path and the headers of a request, and returns others."""
+    """A reverse proxy with a fault: `change` gets the path and the headers of a request, and
+    returns others.
+    """
 
     def __init__(self, target, change):
         class Handler(http.server.BaseHTTPRequestHandler):
             def do_GET(self):
                 path, headers = change(self.path, dict(self.headers))
                 try:
-                    answer = urllib.request.urlopen(urllib.request.Request(target + path, headers=headers))
+                    answer = urllib.request.urlopen(
+                        urllib.request.Request(target + path, headers=headers)
+                    )
                 except urllib.error.HTTPError as error:
                     answer = error
                 body = answer.read()
@@ -124,7 +142,9 @@ def test_a_taken_port_and_an_address_of_another_machine(doctor, tmp_path):
 
 def test_directories_that_cannot_hold_data(doctor, tmp_path):
     (tmp_path / "file").write_text("")
-    found = doctor(config='data_dir = "file/data"\n[s3]\naddress = "127.0.0.1:0"\n[admin]\naddress = "127.0.0.1:0"\n')
+    found = doctor(
+        config='data_dir = "file/data"\n[s3]\naddress = "127.0.0.1:0"\n[admin]\naddress = "127.0.0.1:0"\n'
+    )
     assert "cannot write" in found["disk of om.dir"]
     shared_memory = pathlib.Path("/dev/shm")
     if shared_memory.is_dir():
@@ -134,7 +154,10 @@ def test_directories_that_cannot_hold_data(doctor, tmp_path):
 
 def test_a_slow_disk(doctor, instead, tmp_path):
     slow = instead("#include <unistd.h>\nint fdatasync(int file) { return usleep(40000); }")
-    assert "every write waits for one" in doctor("--data-dir", tmp_path / "data", environment=slow)["disk of om.dir"]
+    assert (
+        "every write waits for one"
+        in doctor("--data-dir", tmp_path / "data", environment=slow)["disk of om.dir"]
+    )
 
 
 def test_one_disk_that_counts_as_two(doctor, tmp_path):
@@ -161,7 +184,9 @@ def test_a_secret_that_others_can_read(doctor, tmp_path):
 
 
 def test_too_few_open_files(doctor, tmp_path):
-    assert "serves 128 connections" in doctor("--data-dir", tmp_path / "data", limit=256)["open files"]
+    assert (
+        "serves 128 connections" in doctor("--data-dir", tmp_path / "data", limit=256)["open files"]
+    )
 
 
 def test_nodes_that_are_silent_or_live_in_another_time(doctor, tmp_path):
@@ -177,7 +202,10 @@ def test_nodes_that_are_silent_or_live_in_another_time(doctor, tmp_path):
         def log_message(self, *words):
             pass
 
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Late) as late, socket.create_server(("127.0.0.1", 0)) as closed:
+    with (
+        http.server.ThreadingHTTPServer(("127.0.0.1", 0), Late) as late,
+        socket.create_server(("127.0.0.1", 0)) as closed,
+    ):
         threading.Thread(target=late.serve_forever, daemon=True).start()
         port = closed.getsockname()[1]
         closed.close()
@@ -192,6 +220,8 @@ def test_certificates_that_expire_or_do_not_fit(doctor, tmp_path):
         subprocess.run(words.split(), cwd=tmp_path, check=True, capture_output=True)
     files = '[{}]\ncertificate = "{}.pem"\nkey = "{}.key"\n'.format
     found = doctor(config=files("s3", "soon", "soon") + files("admin", "fine", "soon"))
-    assert "expires in 4 d" in found["s3.certificate"] or "expires in 5 d" in found["s3.certificate"]
+    assert (
+        "expires in 4 d" in found["s3.certificate"] or "expires in 5 d" in found["s3.certificate"]
+    )
     assert "cannot be used" in found["admin.certificate"]
     assert "s3.certificate" not in doctor(config=files("s3", "fine", "fine"))

@@ -10,7 +10,13 @@ def tree(root):
 
 
 @pytest.mark.parametrize(
-    "marker, store", [(".minio.sys", "MinIO"), ("disk1/.minio.sys", "MinIO"), ("a/.rustfs.sys", "RustFS"), ("hdds/VERSION", "Ozone")]
+    "marker, store",
+    [
+        (".minio.sys", "MinIO"),
+        ("disk1/.minio.sys", "MinIO"),
+        ("a/.rustfs.sys", "RustFS"),
+        ("hdds/VERSION", "Ozone"),
+    ],
 )
 def test_the_directory_of_another_store_is_refused_and_untouched(make_server, marker, store):
     server = make_server()

@@ -17,7 +17,10 @@ from harness.waiting import wait_until
 
 def settings(server, form="json"):
     answer = subprocess.run(
-        [binary(), "env", "--format", form, "--data-dir", str(server.data)], capture_output=True, text=True, check=True
+        [binary(), "env", "--format", form, "--data-dir", str(server.data)],
+        capture_output=True,
+        text=True,
+        check=True,
     )
     return json.loads(answer.stdout) if form == "json" else answer.stdout
 
@@ -31,7 +34,11 @@ def test_credentials_are_generated_told_once_and_kept(make_server):
     assert given["secret_key"] in server.out_path.read_text(), "the first start tells the secret"
     assert given["secret_key"] not in server.log()
     client_of(server, given["access_key"], given["secret_key"]).create_bucket(Bucket="demo")
-    holders = [path for path in server.data.iterdir() if path.is_file() and given["secret_key"] in path.read_text("latin-1")]
+    holders = [
+        path
+        for path in server.data.iterdir()
+        if path.is_file() and given["secret_key"] in path.read_text("latin-1")
+    ]
     assert holders and all(stat.S_IMODE(path.stat().st_mode) == 0o600 for path in holders)
     server.stop()
     server.out_path.write_text("")
@@ -40,7 +47,9 @@ def test_credentials_are_generated_told_once_and_kept(make_server):
     assert given["secret_key"] not in server.out_path.read_text(), "a later start does not"
     client_of(server, given["access_key"], given["secret_key"]).head_bucket(Bucket="demo")
     for name in ("AWS_ENDPOINT_URL", "S3_ENDPOINT_URL"):
-        assert f"export {name}={server.endpoint}\n" in settings(server, "sh"), "s5cmd reads the second"
+        assert f"export {name}={server.endpoint}\n" in settings(server, "sh"), (
+            "s5cmd reads the second"
+        )
     server.stop()
 
 
@@ -53,12 +62,16 @@ def test_other_users_read_nothing(make_server):
 
     def modes():
         """Returns the permissions of the data directory and everything in it."""
-        return {path: stat.S_IMODE(path.stat().st_mode) for path in [server.data, *server.data.rglob("*")]}
+        return {
+            path: stat.S_IMODE(path.stat().st_mode)
+            for path in [server.data, *server.data.rglob("*")]
+        }
 
     private = {path: 0o700 if path.is_dir() else 0o600 for path in modes()}
     assert any(path.suffix == ".container" for path in private)
     assert modes() == private
-    # Earlier versions left these permissions. Files with secrets were always private and are refused otherwise.
+    # Earlier versions left these permissions. Files with secrets were always private and are
+    # refused otherwise.
     for path in private:
         if path.suffix != ".json":
             path.chmod(0o755 if path.is_dir() else 0o644)
@@ -68,7 +81,9 @@ def test_other_users_read_nothing(make_server):
     assert {path: mode for path, mode in found.items() if path.is_dir()} == {
         path: 0o700 for path in found if path.is_dir()
     }
-    assert all(mode == 0o600 for path, mode in found.items() if path.suffix in (".container", ".redb"))
+    assert all(
+        mode == 0o600 for path, mode in found.items() if path.suffix in (".container", ".redb")
+    )
     server.stop()
 
 
@@ -88,7 +103,9 @@ def test_all_is_there_after_a_kill(make_server):
     for key, body in bodies.items():
         s3.put_object(Bucket="box", Key=key, Body=body, Metadata={"k": key})
     upload = s3.create_multipart_upload(Bucket="box", Key="multi")["UploadId"]
-    part = s3.upload_part(Bucket="box", Key="multi", UploadId=upload, PartNumber=1, Body=pattern(5 << 20))
+    part = s3.upload_part(
+        Bucket="box", Key="multi", UploadId=upload, PartNumber=1, Body=pattern(5 << 20)
+    )
     for _ in range(3):
         server.kill()
         server.start()
@@ -99,7 +116,9 @@ def test_all_is_there_after_a_kill(make_server):
         assert (got["Body"].read(), got["Metadata"]) == (body, {"k": key})
     last = s3.upload_part(Bucket="box", Key="multi", UploadId=upload, PartNumber=2, Body=b"tail")
     parts = [{"PartNumber": 1, "ETag": part["ETag"]}, {"PartNumber": 2, "ETag": last["ETag"]}]
-    s3.complete_multipart_upload(Bucket="box", Key="multi", UploadId=upload, MultipartUpload={"Parts": parts})
+    s3.complete_multipart_upload(
+        Bucket="box", Key="multi", UploadId=upload, MultipartUpload={"Parts": parts}
+    )
     assert body_of(s3, "box", "multi") == pattern(5 << 20) + b"tail"
     server.stop()
     server.check_log()
@@ -119,7 +138,9 @@ def test_a_missing_directory_is_not_begun_anew(make_server, tmp_path):
                 place.mkdir()
             assert not server.launch_and_see(), f"started without {name}"
             assert server.process.returncode == 78
-            assert f"{place} is missing or empty" in server.log() and "mount that disk" in server.log()
+            assert (
+                f"{place} is missing or empty" in server.log() and "mount that disk" in server.log()
+            )
         place.rmdir()
         (tmp_path / "aside").rename(place)
     server.start()
@@ -128,7 +149,10 @@ def test_a_missing_directory_is_not_begun_anew(make_server, tmp_path):
 
 
 def test_a_data_directory_is_not_begun_anew_beside_its_metadata(make_server, tmp_path):
-    elsewhere = {group: {**SMALL_SIZES[group], "dir": str(tmp_path / "ssd" / group)} for group in ("om", "scm")}
+    elsewhere = {
+        group: {**SMALL_SIZES[group], "dir": str(tmp_path / "ssd" / group)}
+        for group in ("om", "scm")
+    }
     server = make_server({**SMALL_SIZES, **elsewhere}).start()
     client_of(server).create_bucket(Bucket="box")
     client_of(server).put_object(Bucket="box", Key="k", Body=b"kept")
@@ -171,7 +195,9 @@ def test_a_kill_under_load_loses_nothing_acknowledged(make_server):
     for number in acknowledged:
         assert body_of(s3, "box", f"{number:05}") == pattern(5000 + number, seed=number)
     for key in keys_of(s3, "box"):
-        assert body_of(s3, "box", key) == pattern(5000 + int(key), seed=int(key)), "whole or not at all"
+        assert body_of(s3, "box", key) == pattern(5000 + int(key), seed=int(key)), (
+            "whole or not at all"
+        )
     server.stop()
 
 
@@ -211,7 +237,9 @@ def test_a_stalled_client_does_not_hold_up_shutdown(make_server):
     client_of(server).create_bucket(Bucket="box")
     raw = Raw(server.address)
     with Connection(server.address) as connection:
-        connection.send(head_bytes("PUT", "/box/k", raw.signed("PUT", "/box/k", [], b"x" * 1000)) + b"x")
+        connection.send(
+            head_bytes("PUT", "/box/k", raw.signed("PUT", "/box/k", [], b"x" * 1000)) + b"x"
+        )
         server.stop()
 
 
@@ -221,10 +249,15 @@ def run(server, *words, text=None):
         config.write_text(text)
         words = (*words, "--config", str(config))
     addresses = ["--s3-addr", "127.0.0.1:0", "--admin-addr", "127.0.0.1:0"]
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("FERROZONE_")}
+    environment = {
+        name: value for name, value in os.environ.items() if not name.startswith("FERROZONE_")
+    }
     return subprocess.run(
         [binary(), "server", str(server.data), *addresses, *words],
-        capture_output=True, text=True, timeout=30, env=environment,
+        capture_output=True,
+        text=True,
+        timeout=30,
+        env=environment,
     )
 
 
@@ -263,7 +296,10 @@ def test_sighup_ends_no_role(make_server):
     nodes = getattr(server, "nodes", [server])
     for node in nodes:
         node.process.send_signal(signal.SIGHUP)
-    wait_until("every process to hear it", lambda: not server.is_alive() or server.log().count("SIGHUP") == len(nodes))
+    wait_until(
+        "every process to hear it",
+        lambda: not server.is_alive() or server.log().count("SIGHUP") == len(nodes),
+    )
     client_of(server).create_bucket(Bucket="box")
     client_of(server).put_object(Bucket="box", Key="k", Body=b"x")
     server.stop()

@@ -1,4 +1,6 @@
-"""`ferrozone sync`: folders and buckets become equal, nothing is lost on the way, and interrupted work is continued."""
+"""`ferrozone sync`: folders and buckets become equal, nothing is lost on the way, and interrupted
+work is continued.
+"""
 
 import json
 import os
@@ -33,7 +35,9 @@ def tree(tmp_path):
 
 
 def content(root):
-    return {str(path.relative_to(root)): path.read_bytes() for path in root.rglob("*") if path.is_file()}
+    return {
+        str(path.relative_to(root)): path.read_bytes() for path in root.rglob("*") if path.is_file()
+    }
 
 
 def counts(report, *names):
@@ -43,7 +47,11 @@ def counts(report, *names):
 def test_places_become_equal(sync, s3, bucket, tree, tmp_path):
     other = fresh_name()
     s3.create_bucket(Bucket=other)
-    for source, target in [(tree, f"s3://{bucket}/t"), (f"s3://{bucket}/t/", f"s3://{other}"), (f"s3://{other}", tmp_path / "back")]:
+    for source, target in [
+        (tree, f"s3://{bucket}/t"),
+        (f"s3://{bucket}/t/", f"s3://{other}"),
+        (f"s3://{other}", tmp_path / "back"),
+    ]:
         assert counts(sync(source, target, "--dry-run"), "copied", "unchanged") == (6, 0)
         assert counts(sync(source, target), "copied", "unchanged") == (6, 0)
         assert counts(sync(source, target), "copied", "unchanged") == (0, 6)
@@ -79,10 +87,16 @@ def test_only_what_the_source_lacks_is_deleted(run, sync, s3, bucket, tree, tmp_
     (tree / "b/c").unlink()
     assert sync(tree, f"s3://{bucket}")["only_in_target"] == 2
     planned = run("sync", "--delete", "--dry-run", str(tree), f"s3://{bucket}").decode()
-    assert f"would delete s3://{bucket}/a\n" in planned and "Nothing was changed: 0 to copy (0 B), 2 to delete, 4 unchanged" in planned
+    assert (
+        f"would delete s3://{bucket}/a\n" in planned
+        and "Nothing was changed: 0 to copy (0 B), 2 to delete, 4 unchanged" in planned
+    )
     assert len(keys_of(s3, bucket)) == 6
     excluded = ("--exclude", "b/*")
-    assert counts(sync(tree, f"s3://{bucket}", "--delete", *excluded), "deleted", "unchanged") == (1, 3)
+    assert counts(sync(tree, f"s3://{bucket}", "--delete", *excluded), "deleted", "unchanged") == (
+        1,
+        3,
+    )
     assert sync(tree, f"s3://{bucket}", "--delete")["deleted"] == 1
     assert sync(f"s3://{bucket}", back, "--delete")["deleted"] == 2
     assert content(back) == content(tree)
@@ -124,7 +138,10 @@ def test_a_killed_run_is_continued(sync, s3, bucket, tmp_path, client_environmen
     (tmp_path / "tree").mkdir()
     for n in range(100):
         (tmp_path / "tree" / f"{n:03}").write_bytes(pattern(10_000, n))
-    for source, target in [(tmp_path / "tree", f"s3://{bucket}"), (f"s3://{bucket}", tmp_path / "back")]:
+    for source, target in [
+        (tmp_path / "tree", f"s3://{bucket}"),
+        (f"s3://{bucket}", tmp_path / "back"),
+    ]:
         words = [servers.binary(), "sync", str(source), str(target)]
         with subprocess.Popen(words, env=client_environment, stdout=subprocess.PIPE) as process:
             assert process.stdout.readline()
@@ -163,7 +180,9 @@ def test_a_long_download_is_continued_and_verified(sync, s3, bucket, tmp_path):
     assert not part.exists() and not (tmp_path / "long").exists()
     part.write_bytes(data[:PART])
     assert sync(f"s3://{bucket}", tmp_path)["copied"] == 1
-    assert [path.name for path in tmp_path.iterdir()] == ["long"] and (tmp_path / "long").read_bytes() == data
+    assert [path.name for path in tmp_path.iterdir()] == ["long"] and (
+        tmp_path / "long"
+    ).read_bytes() == data
 
 
 @pytest.mark.parametrize("algorithm", ["SHA256", "CRC64NVME"])

@@ -1,16 +1,19 @@
 #!/usr/bin/env python3
-"""Syncs a real tree with the aws cli, kills the server during a second sync, and compares every byte.
+"""Syncs a real tree with the aws cli, kills the server during a second sync, and compares every
+byte.
 
     FERROZONE_BIN=target/release/ferrozone python3 s3-tests/clients/real_tree.py \\
         --files 20000 --bytes 500MiB --big 2GiB
 
-The tree consists of real files, linked or copied from `--from`, by default cargo's unpacked sources. There is also one
-large file. Then:
+The tree consists of real files, linked or copied from `--from`, by default cargo's unpacked
+sources. There is also one large file. Then:
 
 1. `aws s3 sync TREE s3://real/first`, and the large file with `aws s3 cp`.
-2. `aws s3 sync TREE s3://real/second`. Once half of the uploads are reported as done, the server gets SIGKILL.
+2. `aws s3 sync TREE s3://real/second`. Once half of the uploads are reported as done, the server
+   gets SIGKILL.
 3. The server starts again. Every object whose upload was reported must exist and be complete.
-4. The second sync is repeated and completes. Both prefixes and the large file are downloaded and compared.
+4. The second sync is repeated and completes. Both prefixes and the large file are downloaded and
+   compared.
 
 Prints one line per step with its duration, and `real tree: ok` at the end.
 """
@@ -54,12 +57,18 @@ class Run:
     def step(self, what, work):
         started = time.monotonic()
         outcome = work()
-        self.say(f"{what}: {outcome if outcome is not None else 'done'} ({time.monotonic() - started:.1f} s)")
+        self.say(
+            f"{what}: {outcome if outcome is not None else 'done'} ({time.monotonic() - started:.1f} s)"
+        )
         return outcome
 
     def aws(self, *words):
         """Returns the arguments to start an aws command."""
-        kept = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "FERROZONE_"))}
+        kept = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith(("AWS_", "FERROZONE_"))
+        }
         environment = {
             **kept,
             "LC_ALL": "C.UTF-8",
@@ -71,15 +80,24 @@ class Run:
             "AWS_SHARED_CREDENTIALS_FILE": str(self.directory / "no-credentials"),
             "AWS_MAX_ATTEMPTS": "1",
         }
-        return {"args": ["aws", "s3", *words], "env": environment, "cwd": self.directory, "text": True}
+        return {
+            "args": ["aws", "s3", *words],
+            "env": environment,
+            "cwd": self.directory,
+            "text": True,
+        }
 
     def do(self, *words):
         outcome = subprocess.run(**self.aws(*words), capture_output=True)
-        assert outcome.returncode == 0, f"aws {words}: {outcome.returncode}\n{outcome.stderr[-3000:]}"
+        assert outcome.returncode == 0, (
+            f"aws {words}: {outcome.returncode}\n{outcome.stderr[-3000:]}"
+        )
         return outcome.stdout
 
     def gather(self, source, files, total):
-        """Fills the tree with the given number of files and at least the given number of bytes, real files first."""
+        """Fills the tree with the given number of files and at least the given number of bytes,
+        real files first.
+        """
         count, held = 0, 0
         for path in sorted(pathlib.Path(source).expanduser().rglob("*")) if source else ():
             if count >= files and held >= total:
@@ -145,7 +163,9 @@ class Run:
         self.do("sync", f"s3://{BUCKET}/{prefix}", str(target), "--only-show-errors")
         wanted = {path.relative_to(self.tree) for path in self.tree.rglob("*") if path.is_file()}
         got = {path.relative_to(target) for path in target.rglob("*") if path.is_file()}
-        assert wanted == got, f"missing {sorted(wanted - got)[:5]}, extra {sorted(got - wanted)[:5]}"
+        assert wanted == got, (
+            f"missing {sorted(wanted - got)[:5]}, extra {sorted(got - wanted)[:5]}"
+        )
         for path in wanted:
             assert filecmp.cmp(self.tree / path, target / path, shallow=False), f"{path} differs"
         shutil.rmtree(target)
@@ -153,7 +173,9 @@ class Run:
 
     def compare_big(self):
         self.do("cp", f"s3://{BUCKET}/big", "got-big", "--only-show-errors")
-        assert filecmp.cmp(self.directory / "big", self.directory / "got-big", shallow=False), "the big file differs"
+        assert filecmp.cmp(self.directory / "big", self.directory / "got-big", shallow=False), (
+            "the big file differs"
+        )
         (self.directory / "got-big").unlink()
         return "equal"
 
@@ -163,15 +185,27 @@ class Run:
             self.step("make a big file", lambda: self.make_big(big))
             self.server.start()
             client_of(self.server).create_bucket(Bucket=BUCKET)
-            self.step("sync", lambda: self.do("sync", str(self.tree), f"s3://{BUCKET}/first", "--only-show-errors") or None)
-            self.step("upload the big file", lambda: self.do("cp", "big", f"s3://{BUCKET}/big", "--only-show-errors") or None)
+            self.step(
+                "sync",
+                lambda: (
+                    self.do("sync", str(self.tree), f"s3://{BUCKET}/first", "--only-show-errors")
+                    or None
+                ),
+            )
+            self.step(
+                "upload the big file",
+                lambda: self.do("cp", "big", f"s3://{BUCKET}/big", "--only-show-errors") or None,
+            )
             reported = self.sync_and_kill(files)
             self.say(f"killed with {len(reported)} uploads reported")
             self.step("restart", lambda: self.server.start() and None)
             self.step("check what was reported", lambda: self.check_reported(reported))
             self.step(
                 "second sync",
-                lambda: self.do("sync", str(self.tree), f"s3://{BUCKET}/second", "--only-show-errors") or None,
+                lambda: (
+                    self.do("sync", str(self.tree), f"s3://{BUCKET}/second", "--only-show-errors")
+                    or None
+                ),
             )
             for prefix in ("first", "second"):
                 self.step(f"download and compare {prefix}", lambda: self.compare(prefix))
@@ -183,12 +217,16 @@ class Run:
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--files", type=int, default=20_000)
     parser.add_argument("--bytes", type=size, default=size("500MiB"))
     parser.add_argument("--big", type=size, default=size("2GiB"))
     parser.add_argument("--from", dest="source", default="~/.cargo/registry/src")
-    parser.add_argument("--dir", help="a directory with room for four times the bytes; a temporary one when absent")
+    parser.add_argument(
+        "--dir", help="a directory with room for four times the bytes; a temporary one when absent"
+    )
     arguments = parser.parse_args()
     directory = pathlib.Path(arguments.dir or tempfile.mkdtemp(prefix="real-tree-"))
     directory.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,6 @@
-"""boto3's high-level transfers in parallel parts and ranges, and its resources, which delete versions."""
+"""boto3's high-level transfers in parallel parts and ranges, and its resources, which delete
+versions.
+"""
 
 import datetime
 import io
@@ -16,9 +18,13 @@ MIB = 1 << 20
 
 
 def test_upload_list_download_copy_delete(s3, bucket):
-    transfer = boto3.s3.transfer.TransferConfig(multipart_threshold=5 * MIB, multipart_chunksize=5 * MIB, max_concurrency=4)
+    transfer = boto3.s3.transfer.TransferConfig(
+        multipart_threshold=5 * MIB, multipart_chunksize=5 * MIB, max_concurrency=4
+    )
     body = pattern(23 * MIB + 11)
-    s3.upload_fileobj(io.BytesIO(body), bucket, "big", Config=transfer, ExtraArgs={"Metadata": {"a": "b"}})
+    s3.upload_fileobj(
+        io.BytesIO(body), bucket, "big", Config=transfer, ExtraArgs={"Metadata": {"a": "b"}}
+    )
     assert keys_of(s3, bucket) == ["big"]
     s3.copy({"Bucket": bucket, "Key": "big"}, bucket, "copy", Config=transfer)
     for key in ("big", "copy"):
@@ -35,18 +41,36 @@ def test_waiters_and_paginators(s3, bucket):
     for number in range(25):
         s3.put_object(Bucket=bucket, Key=f"{number:02}", Body=b"")
     s3.get_waiter("object_exists").wait(Bucket=bucket, Key="00", WaiterConfig={"MaxAttempts": 1})
-    pages = list(s3.get_paginator("list_objects_v2").paginate(Bucket=bucket, PaginationConfig={"PageSize": 10}))
+    pages = list(
+        s3.get_paginator("list_objects_v2").paginate(
+            Bucket=bucket, PaginationConfig={"PageSize": 10}
+        )
+    )
     assert [page["KeyCount"] for page in pages] == [10, 10, 5]
 
 
 def test_a_locked_bucket_is_emptied_by_bypass(server, s3, locked):
-    until = datetime.datetime.now(datetime.timezone.utc).replace(microsecond=0) + datetime.timedelta(days=1)
+    until = datetime.datetime.now(datetime.timezone.utc).replace(
+        microsecond=0
+    ) + datetime.timedelta(days=1)
     lock = {"ObjectLockMode": "GOVERNANCE", "ObjectLockRetainUntilDate": until}
-    transfer = boto3.s3.transfer.TransferConfig(multipart_threshold=5 * MIB, multipart_chunksize=5 * MIB)
+    transfer = boto3.s3.transfer.TransferConfig(
+        multipart_threshold=5 * MIB, multipart_chunksize=5 * MIB
+    )
     for key, size in (("small", 10), ("big", 6 * MIB)):
-        s3.upload_fileobj(io.BytesIO(bytes(size)), locked, key, Config=transfer, ExtraArgs={**lock, "Tagging": "a=b"})
+        s3.upload_fileobj(
+            io.BytesIO(bytes(size)),
+            locked,
+            key,
+            Config=transfer,
+            ExtraArgs={**lock, "Tagging": "a=b"},
+        )
         head = s3.head_object(Bucket=locked, Key=key)
-        assert (head["ObjectLockMode"], head["ObjectLockRetainUntilDate"], head["TagCount"]) == ("GOVERNANCE", until, 1)
+        assert (head["ObjectLockMode"], head["ObjectLockRetainUntilDate"], head["TagCount"]) == (
+            "GOVERNANCE",
+            until,
+            1,
+        )
 
     resource = boto3.resource(
         "s3",
@@ -60,6 +84,9 @@ def test_a_locked_bucket_is_emptied_by_bypass(server, s3, locked):
     assert keys_of(s3, locked) == []
     (answer,) = bucket.object_versions.delete()
     assert [error["Code"] for error in answer["Errors"]] == ["AccessDenied"] * 2
-    assert sorted(version.object_key for version in bucket.object_versions.all()) == ["big", "small"]
+    assert sorted(version.object_key for version in bucket.object_versions.all()) == [
+        "big",
+        "small",
+    ]
     bucket.object_versions.delete(BypassGovernanceRetention=True)
     bucket.delete()

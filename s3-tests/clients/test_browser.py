@@ -1,4 +1,6 @@
-"""Chromium: opens a website and its error page, uploads a file with a form, and reads it from another origin."""
+"""Chromium: opens a website and its error page, uploads a file with a form, and reads it from
+another origin.
+"""
 
 import pytest
 
@@ -46,7 +48,10 @@ def test_a_form_uploads_a_file_that_a_page_reads(browser, site, s3, bucket, tmp_
     s3.create_bucket(Bucket=uploads)
     back = {"success_action_redirect": f"{site}/docs/"}
     form = s3.generate_presigned_post(uploads, "${filename}", Fields=back, Conditions=[back])
-    fields = "".join(f"<input type=hidden name='{name}' value='{value}'>" for name, value in form["fields"].items())
+    fields = "".join(
+        f"<input type=hidden name='{name}' value='{value}'>"
+        for name, value in form["fields"].items()
+    )
     page = f"<form action='{form['url']}' method=post enctype=multipart/form-data>{fields}<input type=file name=file></form>"
     s3.put_object(Bucket=bucket, Key="upload.html", Body=page.encode(), ContentType="text/html")
     file = tmp_path / "a file.txt"

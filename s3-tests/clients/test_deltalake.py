@@ -50,7 +50,9 @@ def test_two_writers_at_once_lose_nothing(options, bucket):
     deltalake.write_deltalake(uri, table(0), storage_options=options)
 
     def append(number):
-        deltalake.write_deltalake(uri, table(1000 * number, 10), mode="append", storage_options=options)
+        deltalake.write_deltalake(
+            uri, table(1000 * number, 10), mode="append", storage_options=options
+        )
 
     with concurrent.futures.ThreadPoolExecutor(4) as pool:
         list(pool.map(append, range(1, 9)))

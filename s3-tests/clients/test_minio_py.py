@@ -1,4 +1,6 @@
-"""minio-py: asks for the bucket's location first, sends Content-MD5 with XML, uploads streams of unknown length."""
+"""minio-py: asks for the bucket's location first, sends Content-MD5 with XML, uploads streams of
+unknown length.
+"""
 
 import datetime
 import io
@@ -42,26 +44,42 @@ def test_upload_list_download_delete(client):
     bucket, big = fresh_name(), pattern(12 * MIB)
     client.make_bucket(bucket_name=bucket)
     client.put_object(bucket_name=bucket, object_name="a b/ü", data=io.BytesIO(b"small"), length=5)
-    client.put_object(bucket_name=bucket, object_name="big", data=io.BytesIO(big), length=-1, part_size=5 * MIB)
+    client.put_object(
+        bucket_name=bucket, object_name="big", data=io.BytesIO(big), length=-1, part_size=5 * MIB
+    )
     listed = client.list_objects(bucket_name=bucket, recursive=True)
     assert [entry.object_name for entry in listed] == ["a b/ü", "big"]
-    assert {entry.object_name for entry in client.list_objects(bucket_name=bucket)} == {"a b/", "big"}
+    assert {entry.object_name for entry in client.list_objects(bucket_name=bucket)} == {
+        "a b/",
+        "big",
+    }
     assert body_of(client, bucket, "a b/ü") == b"small"
     assert body_of(client, bucket, "big") == big
-    assert body_of(client, bucket, "big", offset=5 * MIB - 3, length=10) == big[5 * MIB - 3 : 5 * MIB + 7]
-    client.copy_object(bucket_name=bucket, object_name="copy", source=CopySource(bucket_name=bucket, object_name="big"))
+    assert (
+        body_of(client, bucket, "big", offset=5 * MIB - 3, length=10)
+        == big[5 * MIB - 3 : 5 * MIB + 7]
+    )
+    client.copy_object(
+        bucket_name=bucket,
+        object_name="copy",
+        source=CopySource(bucket_name=bucket, object_name="big"),
+    )
     sources = [ComposeSource(bucket_name=bucket, object_name=name) for name in ("big", "a b/ü")]
     client.compose_object(bucket_name=bucket, object_name="composed", sources=sources)
     assert body_of(client, bucket, "composed") == big + b"small"
     names = [entry.object_name for entry in client.list_objects(bucket_name=bucket, recursive=True)]
-    errors = client.remove_objects(bucket_name=bucket, delete_object_list=[DeleteObject(name=name) for name in names])
+    errors = client.remove_objects(
+        bucket_name=bucket, delete_object_list=[DeleteObject(name=name) for name in names]
+    )
     assert list(errors) == []
     client.remove_bucket(bucket_name=bucket)
 
 
 def test_presigned(client, bucket):
     client.put_object(bucket_name=bucket, object_name="k", data=io.BytesIO(b"x"), length=1)
-    url = client.presigned_get_object(bucket_name=bucket, object_name="k", expires=datetime.timedelta(minutes=1))
+    url = client.presigned_get_object(
+        bucket_name=bucket, object_name="k", expires=datetime.timedelta(minutes=1)
+    )
     with urllib.request.urlopen(url) as answer:
         assert answer.read() == b"x"
 
@@ -82,7 +100,9 @@ def test_versions_and_locks(client):
     assert client.get_object_lock_config(bucket_name=bucket).mode is None
 
     where = dict(bucket_name=bucket, object_name="k")
-    until = datetime.datetime.now(datetime.timezone.utc).replace(microsecond=0) + datetime.timedelta(days=1)
+    until = datetime.datetime.now(datetime.timezone.utc).replace(
+        microsecond=0
+    ) + datetime.timedelta(days=1)
     retention, tags = Retention(mode=GOVERNANCE, retain_until_date=until), Tags.new_object_tags()
     tags["a"] = "b c"
     more = dict(retention=retention, legal_hold=True, tags=tags)
@@ -96,15 +116,22 @@ def test_versions_and_locks(client):
     client.set_object_retention(**where, config=longer)
     assert client.get_object_retention(**where, version_id=locked) == longer
     with pytest.raises(minio.error.S3Error, match="AccessDenied"):
-        client.set_object_retention(**where, config=Retention(mode=COMPLIANCE, retain_until_date=until))
+        client.set_object_retention(
+            **where, config=Retention(mode=COMPLIANCE, retain_until_date=until)
+        )
     with pytest.raises(minio.error.S3Error, match="AccessDenied"):
         client.remove_object(**where, version_id=locked)
 
     client.remove_object(**where)
     versions = list(client.list_objects(bucket_name=bucket, include_version=True))
-    assert {entry.is_delete_marker: entry.is_latest for entry in versions} == {False: "false", True: "true"}
+    assert {entry.is_delete_marker: entry.is_latest for entry in versions} == {
+        False: "false",
+        True: "true",
+    }
     assert locked in [entry.version_id for entry in versions]
     objects = [DeleteObject(name="k", version_id=entry.version_id) for entry in versions]
-    errors = client.remove_objects(bucket_name=bucket, delete_object_list=objects, bypass_governance_mode=True)
+    errors = client.remove_objects(
+        bucket_name=bucket, delete_object_list=objects, bypass_governance_mode=True
+    )
     assert list(errors) == []
     client.remove_bucket(bucket_name=bucket)

@@ -1,4 +1,6 @@
-"""pyarrow, based on aws-sdk-cpp: parts with trailers, directory markers, unusual probes, Parquet data sets."""
+"""pyarrow, based on aws-sdk-cpp: parts with trailers, directory markers, unusual probes, Parquet
+data sets.
+"""
 
 import pytest
 
@@ -56,7 +58,9 @@ def test_a_partitioned_data_set(file_system, bucket):
     import pyarrow.parquet
 
     table = pyarrow.table({"part": [n % 4 for n in range(20_000)], "value": list(range(20_000))})
-    pyarrow.parquet.write_to_dataset(table, f"{bucket}/set", partition_cols=["part"], filesystem=file_system)
+    pyarrow.parquet.write_to_dataset(
+        table, f"{bucket}/set", partition_cols=["part"], filesystem=file_system
+    )
     data = pyarrow.dataset.dataset(f"{bucket}/set", filesystem=file_system, partitioning="hive")
     assert data.count_rows() == 20_000
     two = data.to_table(filter=pyarrow.dataset.field("part") == 2)

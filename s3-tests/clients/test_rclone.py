@@ -1,10 +1,12 @@
-"""rclone: creates the bucket itself, copies objects onto themselves to set a time, purges by versions."""
+"""rclone: creates the bucket itself, copies objects onto themselves to set a time, purges by
+versions.
+"""
 
 import pytest
 
-from harness.running import read_tree, run, tree
 from harness import server as servers
 from harness.clients import fresh_name, pattern, put, refusal
+from harness.running import read_tree, run, tree
 
 pytestmark = pytest.mark.clients
 
@@ -18,7 +20,16 @@ def rclone(client_environment, server, tmp_path):
         f"[fz]\ntype = s3\nprovider = Other\nendpoint = {server.endpoint}\nregion = {servers.REGION}\n"
         f"access_key_id = {servers.ROOT_ACCESS_KEY}\nsecret_access_key = {servers.ROOT_SECRET_KEY}\n"
     )
-    flags = ["--config", str(config), "--s3-chunk-size", "5Mi", "--s3-upload-cutoff", "5Mi", "--retries", "1"]
+    flags = [
+        "--config",
+        str(config),
+        "--s3-chunk-size",
+        "5Mi",
+        "--s3-upload-cutoff",
+        "5Mi",
+        "--retries",
+        "1",
+    ]
     return lambda *words, **more: run(client_environment, "rclone", *flags, *words, **more)
 
 
@@ -27,7 +38,9 @@ def test_sync_check_purge(rclone, s3, tmp_path):
     source, target = tree(tmp_path / "source", FILES), tmp_path / "target"
     rclone("sync", str(source), f"fz:{bucket}/tree")
     rclone("check", "--download", str(source), f"fz:{bucket}/tree")
-    assert sorted(rclone("lsf", "-R", "--files-only", f"fz:{bucket}/tree").splitlines()) == sorted(FILES)
+    assert sorted(rclone("lsf", "-R", "--files-only", f"fz:{bucket}/tree").splitlines()) == sorted(
+        FILES
+    )
     rclone("sync", f"fz:{bucket}/tree", str(target))
     assert read_tree(target) == FILES
     # If only the time has changed, rclone copies the object onto itself.
@@ -62,12 +75,17 @@ def test_old_versions_are_files_with_their_time(rclone, s3, versioned):
     assert sorted(files("--s3-versions")) == sorted(["dir/a.txt", *old.values()])
     assert rclone("cat", "--s3-versions", f"fz:{versioned}/{old['dir/a.txt']}") == "old"
     # A copy of an old version brings a deleted file back.
-    rclone("copyto", "--s3-versions", f"fz:{versioned}/{old['gone.txt']}", f"fz:{versioned}/gone.txt")
+    rclone(
+        "copyto", "--s3-versions", f"fz:{versioned}/{old['gone.txt']}", f"fz:{versioned}/gone.txt"
+    )
     assert s3.get_object(Bucket=versioned, Key="gone.txt")["Body"].read() == b"gone"
     rclone("deletefile", "--s3-versions", f"fz:{versioned}/{old['dir/a.txt']}")
     rclone("backend", "cleanup-hidden", f"fz:{versioned}")
     page = s3.list_object_versions(Bucket=versioned)
-    assert {entry["Key"]: entry["IsLatest"] for entry in page["Versions"]} == {"dir/a.txt": True, "gone.txt": True}
+    assert {entry["Key"]: entry["IsLatest"] for entry in page["Versions"]} == {
+        "dir/a.txt": True,
+        "gone.txt": True,
+    }
     assert "DeleteMarkers" not in page
     rclone("purge", f"fz:{versioned}")
     assert refusal(s3.head_bucket, Bucket=versioned)[0] == 404

@@ -1,4 +1,6 @@
-"""The requests that Kopia, Velero and Terraform send about versions, locks and tags, as in their source code."""
+"""The requests that Kopia, Velero and Terraform send about versions, locks and tags, as in their
+source code.
+"""
 
 import datetime
 
@@ -12,11 +14,15 @@ pytestmark = pytest.mark.clients
 
 
 def in_days(number):
-    return datetime.datetime.now(datetime.timezone.utc).replace(microsecond=0) + datetime.timedelta(days=number)
+    return datetime.datetime.now(datetime.timezone.utc).replace(microsecond=0) + datetime.timedelta(
+        days=number
+    )
 
 
 def test_kopia_extends_the_lock_of_its_blobs(s3, locked):
-    """Writes each blob with a retention, extends it, and reads old versions to see an earlier time."""
+    """Writes each blob with a retention, extends it, and reads old versions to see an earlier
+    time.
+    """
     assert refusal(s3.get_object, Bucket=locked, Key=".storageconfig") == (404, "NoSuchKey")
     blobs = {"p01": b"pack", "p02": b"another pack", "q01": b"index"}
     lock = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": in_days(1)}
@@ -32,7 +38,9 @@ def test_kopia_extends_the_lock_of_its_blobs(s3, locked):
 
     assert s3.get_bucket_versioning(Bucket=locked)["Status"] == "Enabled"
     page = s3.list_object_versions(Bucket=locked, Prefix="p", Delimiter="", MaxKeys=1000)
-    assert [entry["Key"] for entry in page["DeleteMarkers"]] == [entry["Key"] for entry in page["Versions"]]
+    assert [entry["Key"] for entry in page["DeleteMarkers"]] == [
+        entry["Key"] for entry in page["Versions"]
+    ]
     read = {}
     for entry in page["Versions"]:
         assert entry["LastModified"] <= page["DeleteMarkers"][0]["LastModified"]
@@ -43,8 +51,12 @@ def test_kopia_extends_the_lock_of_its_blobs(s3, locked):
 
 @pytest.mark.parametrize("tagging", ["", "team=storage&backup=daily"])
 def test_velero_tags_its_backups(s3, versioned, tmp_path, tagging):
-    """Looks whether a file exists, and writes it with its tags. It sends the header also without any tag."""
-    transfer = boto3.s3.transfer.TransferConfig(multipart_threshold=5 << 20, multipart_chunksize=5 << 20)
+    """Looks whether a file exists, and writes it with its tags. It sends the header also without
+    any tag.
+    """
+    transfer = boto3.s3.transfer.TransferConfig(
+        multipart_threshold=5 << 20, multipart_chunksize=5 << 20
+    )
     for name, size in (("velero-backup.json", 100), ("daily.tar.gz", 6 << 20)):
         key = f"backups/daily/{name}"
         assert refusal(s3.head_object, Bucket=versioned, Key=key)[0] == 404
@@ -67,8 +79,12 @@ def test_terraform_sets_versions_and_lock_and_destroys(s3, bucket):
     """Its resources for versioning and for object lock, and a bucket with `force_destroy`."""
 
     def is_read_as(status):
-        """It waits until it has read a status three times in a row. A missing one means `Disabled`."""
-        return [s3.get_bucket_versioning(Bucket=bucket).get("Status", "Disabled") for _ in range(3)] == [status] * 3
+        """It waits until it has read a status three times in a row. A missing one means
+        `Disabled`.
+        """
+        return [
+            s3.get_bucket_versioning(Bucket=bucket).get("Status", "Disabled") for _ in range(3)
+        ] == [status] * 3
 
     assert is_read_as("Disabled")
     for status in ("Enabled", "Suspended", "Enabled"):
@@ -82,7 +98,8 @@ def test_terraform_sets_versions_and_lock_and_destroys(s3, bucket):
         lock = {"ObjectLockEnabled": "Enabled", **more}
         s3.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration=lock)
         assert s3.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"] == lock
-    # To destroy the resource of a locked bucket it suspends the versions and looks for this message.
+    # To destroy the resource of a locked bucket it suspends the versions and looks for this
+    # message.
     refused = error_of(set_versioning, s3, bucket, "Suspended")["Error"]
     message = "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed"
     assert refused["Code"] == "InvalidBucketState" and message in refused["Message"]
@@ -95,7 +112,9 @@ def test_terraform_sets_versions_and_lock_and_destroys(s3, bucket):
         """Deletes a page of versions or markers, and returns what is refused."""
         entries = s3.list_object_versions(Bucket=bucket)[kind]
         objects = [{"Key": entry["Key"], "VersionId": entry["VersionId"]} for entry in entries]
-        answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": objects, "Quiet": True}, **more)
+        answer = s3.delete_objects(
+            Bucket=bucket, Delete={"Objects": objects, "Quiet": True}, **more
+        )
         return answer.get("Errors", [])
 
     (held,) = delete_all("Versions", BypassGovernanceRetention=True)

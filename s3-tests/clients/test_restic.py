@@ -1,16 +1,22 @@
-"""restic, based on minio-go: signed chunks over plain HTTP; a backup is made, restored, checked and forgotten."""
+"""restic, based on minio-go: signed chunks over plain HTTP; a backup is made, restored, checked and
+forgotten.
+"""
 
 import os
 import shutil
 
 import pytest
 
-from harness.running import read_tree, run, tree
 from harness.clients import fresh_name, keys_of, pattern, set_versioning
+from harness.running import read_tree, run, tree
 
 pytestmark = pytest.mark.clients
 
-FILES = {"a.txt": b"a", "deep/b.bin": pattern(3_000_000), "deep/er/c.bin": pattern(9_000_000, seed=5)}
+FILES = {
+    "a.txt": b"a",
+    "deep/b.bin": pattern(3_000_000),
+    "deep/er/c.bin": pattern(9_000_000, seed=5),
+}
 
 
 @pytest.fixture
@@ -55,7 +61,9 @@ def test_a_deleted_repository_comes_back_from_its_versions(restic, s3, tmp_path)
     files = [{"Key": key} for key in keys_of(s3, bucket)]
     markers = s3.delete_objects(Bucket=bucket, Delete={"Objects": files})["Deleted"]
     assert keys_of(s3, bucket) == []
-    markers = [{"Key": entry["Key"], "VersionId": entry["DeleteMarkerVersionId"]} for entry in markers]
+    markers = [
+        {"Key": entry["Key"], "VersionId": entry["DeleteMarkerVersionId"]} for entry in markers
+    ]
     s3.delete_objects(Bucket=bucket, Delete={"Objects": markers})
     call("check", "--read-data")
     call("restore", "latest", "--target", str(target))

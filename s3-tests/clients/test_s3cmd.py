@@ -2,9 +2,9 @@
 
 import pytest
 
-from harness.running import read_tree, run, tree
 from harness import server as servers
 from harness.clients import fresh_name, pattern
+from harness.running import read_tree, run, tree
 
 pytestmark = pytest.mark.clients
 
@@ -19,7 +19,9 @@ def s3cmd(client_environment, server, tmp_path):
         f"[default]\naccess_key = {servers.ROOT_ACCESS_KEY}\nsecret_key = {servers.ROOT_SECRET_KEY}\n"
         f"host_base = {host}\nhost_bucket = {host}\nuse_https = False\nmultipart_chunk_size_mb = 5\n"
     )
-    return lambda *words, **more: run(client_environment, "s3cmd", "-c", str(config), "--no-progress", *words, **more)
+    return lambda *words, **more: run(
+        client_environment, "s3cmd", "-c", str(config), "--no-progress", *words, **more
+    )
 
 
 def test_upload_list_download_delete(s3cmd, tmp_path):
@@ -44,6 +46,11 @@ def test_info_reads_every_setting(s3cmd, tmp_path):
     (tmp_path / "f").write_bytes(b"x")
     s3cmd("put", str(tmp_path / "f"), f"{bucket}/k")
     text = s3cmd("info", f"{bucket}/")
-    for line in ("Location:  us-east-1", "Payer:     BucketOwner", "Policy:    none", "CORS:      none"):
+    for line in (
+        "Location:  us-east-1",
+        "Payer:     BucketOwner",
+        "Policy:    none",
+        "CORS:      none",
+    ):
         assert line in text, text
     assert "MD5 sum:   9dd4e461268c8034f5c8564e155c67a6" in s3cmd("info", f"{bucket}/k")

@@ -1,4 +1,6 @@
-"""Chromium: signs in to the console, uploads, shares, deletes and brings back objects, and reads the overview."""
+"""Chromium: signs in to the console, uploads, shares, deletes and brings back objects, and reads
+the overview.
+"""
 
 import http.client
 import http.server
@@ -26,7 +28,8 @@ MARKUP = [
     "a//b/../c",
 ]
 PICTURE = b"<svg xmlns='http://www.w3.org/2000/svg' width='7' height='7'/>"
-# Lets only the first part of an upload through until `release()`, so that the upload cannot end before it is paused.
+# Lets only the first part of an upload through until `release()`, so that the upload cannot end
+# before it is paused.
 HOLD_LATER_PARTS = """
 const send = XMLHttpRequest.prototype.send;
 let count = 0;
@@ -67,7 +70,9 @@ def preview_of_picture(page):
 def test_a_picture_is_uploaded_previewed_and_downloaded(page, bucket, tmp_path):
     picture, download = tmp_path / "a picture.svg", tmp_path / "downloads/a picture.svg"
     picture.write_bytes(PICTURE)
-    page.browser.execute_cdp_cmd("Browser.setDownloadBehavior", {"behavior": "allow", "downloadPath": str(download.parent)})
+    page.browser.execute_cdp_cmd(
+        "Browser.setDownloadBehavior", {"behavior": "allow", "downloadPath": str(download.parent)}
+    )
     page.sign_in()
     page.open(f"objects?bucket={bucket}")
     page.sees("Nothing here yet")
@@ -83,7 +88,9 @@ def test_a_picture_is_uploaded_previewed_and_downloaded(page, bucket, tmp_path):
 
 
 def cookie_of(page):
-    [cookie] = page.browser.execute_cdp_cmd("Network.getCookies", {"urls": [f"{page.url}/api/session"]})["cookies"]
+    [cookie] = page.browser.execute_cdp_cmd(
+        "Network.getCookies", {"urls": [f"{page.url}/api/session"]}
+    )["cookies"]
     return f"{cookie['name']}={cookie['value']}"
 
 
@@ -92,12 +99,16 @@ def test_an_html_object_cannot_steal_the_session(page, server, s3, bucket):
     host = server.endpoint.removeprefix("http://")
     bait = Signer(ALT_ACCESS_KEY, "wrong").presign("GET", "/api/x", host, headers=[("cookie", "")])
     show = "document.body.textContent = text + document.cookie + JSON.stringify(localStorage)"
-    thief = f"<body><script>fetch('{bait}').then(answer => answer.text()).then(text => {show})</script>"
+    thief = (
+        f"<body><script>fetch('{bait}').then(answer => answer.text()).then(text => {show})</script>"
+    )
     s3.put_object(Bucket=bucket, Key="thief.html", Body=thief.encode(), ContentType="text/html")
     page.sign_in()
     cookie, token = cookie_of(page), page.token()
 
-    page.browser.get(s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": "thief.html"}))
+    page.browser.get(
+        s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": "thief.html"})
+    )
     page.sees("SignatureDoesNotMatch")
     loot = page.text()
     assert cookie not in loot and cookie.encode().hex(" ") not in loot and token not in loot
@@ -112,10 +123,23 @@ def test_the_cookie_alone_reads_and_changes_nothing(page, server, s3, bucket):
     preview = preview_of_picture(page).removeprefix(page.url)
 
     console = address_of(server, "console")
-    stolen = [("Cookie", cookie_of(page)), (TOKEN_HEADER, "1"), ("Sec-Fetch-Site", "same-origin"), ("Origin", page.url)]
-    targets = [preview.split("&")[0], preview.replace("shown", "private"), "/api/ticket?to=/", "/api/admin?to=/api/v1/om", "/api/session"]
+    stolen = [
+        ("Cookie", cookie_of(page)),
+        (TOKEN_HEADER, "1"),
+        ("Sec-Fetch-Site", "same-origin"),
+        ("Origin", page.url),
+    ]
+    targets = [
+        preview.split("&")[0],
+        preview.replace("shown", "private"),
+        "/api/ticket?to=/",
+        "/api/admin?to=/api/v1/om",
+        "/api/session",
+    ]
     for method in ("GET", "PUT", "DELETE"):
-        assert [send(console, method, target, stolen).status for target in targets] == [401] * len(targets)
+        assert [send(console, method, target, stolen).status for target in targets] == [401] * len(
+            targets
+        )
     assert send(console, "DELETE", preview, stolen).status == 401
     assert send(console, "GET", preview).status == 401
 
@@ -162,7 +186,13 @@ def test_an_object_is_uploaded_shared_deleted_and_brought_back(page, s3, bucket,
 def test_names_full_of_markup_are_shown_and_never_run(page, s3, bucket):
     metadata = {"note": "<img src=x onerror=document.title='run'>"}
     for key in MARKUP:
-        s3.put_object(Bucket=bucket, Key=key, Body=b"<script>document.title='run'</script>", ContentType="text/html", Metadata=metadata)
+        s3.put_object(
+            Bucket=bucket,
+            Key=key,
+            Body=b"<script>document.title='run'</script>",
+            ContentType="text/html",
+            Metadata=metadata,
+        )
     page.sign_in()
     page.open(f"objects?bucket={bucket}")
     page.sees("<script>document.title='run'</")
@@ -216,10 +246,14 @@ def test_another_program_cannot_use_the_api(console):
 
 def test_an_object_is_previewed_and_found_on_its_disk(page, s3, bucket):
     text = "<script>document.title='run'</script>\n\tsecond line"
-    s3.put_object(Bucket=bucket, Key="notes/read me.txt", Body=text.encode(), ContentType="text/html")
+    s3.put_object(
+        Bucket=bucket, Key="notes/read me.txt", Body=text.encode(), ContentType="text/html"
+    )
     page.sign_in()
     page.open(f"objects?bucket={bucket}&prefix=notes/&key=notes/read%20me.txt")
-    wait_until("the preview", lambda: page.find("pre.preview").get_property("textContent") == text, WAIT_S)
+    wait_until(
+        "the preview", lambda: page.find("pre.preview").get_property("textContent") == text, WAIT_S
+    )
     page.click("Where is it?")
     page.sees("Readable, but not without datanode node1.")
     page.sees("Container ")
@@ -233,7 +267,10 @@ def test_a_paused_upload_goes_on_after_its_last_part(page, s3, bucket, tmp_path)
 
     def parts():
         uploads = s3.list_multipart_uploads(Bucket=bucket).get("Uploads", [])
-        found = [s3.list_parts(Bucket=bucket, Key=film.name, UploadId=upload["UploadId"]) for upload in uploads]
+        found = [
+            s3.list_parts(Bucket=bucket, Key=film.name, UploadId=upload["UploadId"])
+            for upload in uploads
+        ]
         return [part["LastModified"] for upload in found for part in upload.get("Parts", [])]
 
     page.sign_in()
@@ -293,7 +330,9 @@ def test_an_operator_is_told_why_a_datanode_must_stay(page):
 def test_folders_are_copied_moved_and_deleted(page, s3, bucket):
     names = [f"{number:03}.txt" for number in range(30)]
     for name in names:
-        s3.put_object(Bucket=bucket, Key=f"old/deep/{name}", Body=name.encode(), Metadata={"of": name})
+        s3.put_object(
+            Bucket=bucket, Key=f"old/deep/{name}", Body=name.encode(), Metadata={"of": name}
+        )
 
     def choose(verb, to=None):
         page.press("[aria-label='Choose old/']")
@@ -310,8 +349,12 @@ def test_folders_are_copied_moved_and_deleted(page, s3, bucket):
     page.sees(f"Copied 30 objects to {bucket}/copy/.")
     choose("Move", f"{bucket}/moved")
     page.sees("Moved 30 objects")
-    assert keys_of(s3, bucket) == [f"{to}/old/deep/{name}" for to in ("copy", "moved") for name in names]
-    assert s3.head_object(Bucket=bucket, Key="moved/old/deep/007.txt")["Metadata"] == {"of": "007.txt"}
+    assert keys_of(s3, bucket) == [
+        f"{to}/old/deep/{name}" for to in ("copy", "moved") for name in names
+    ]
+    assert s3.head_object(Bucket=bucket, Key="moved/old/deep/007.txt")["Metadata"] == {
+        "of": "007.txt"
+    }
     page.press("[aria-label='Choose all shown']")
     page.click("Delete")
     page.sees("Delete 60 objects, 420 B, for good")
@@ -322,12 +365,24 @@ def test_folders_are_copied_moved_and_deleted(page, s3, bucket):
 
 def test_tables_and_papers_are_previewed(page, s3, bucket):
     s3.put_object(Bucket=bucket, Key="a.csv", Body=b'name,note\r\n"x ""y""","<b>,\n2"\r\n')
-    s3.put_object(Bucket=bucket, Key="b.md", Body=b"# Title\n\n<script>document.title='run'</script>\n\n[bad](javascript:alert(1)) **bold**")
-    s3.put_object(Bucket=bucket, Key="c.pdf", Body=b"<script>parent.document.title='run'</script>", ContentType="application/pdf")
+    s3.put_object(
+        Bucket=bucket,
+        Key="b.md",
+        Body=b"# Title\n\n<script>document.title='run'</script>\n\n[bad](javascript:alert(1)) **bold**",
+    )
+    s3.put_object(
+        Bucket=bucket,
+        Key="c.pdf",
+        Body=b"<script>parent.document.title='run'</script>",
+        ContentType="application/pdf",
+    )
     page.sign_in()
     page.open(f"objects?bucket={bucket}&key=a.csv")
     page.sees('x "y"')
-    assert [cell.text for cell in page.browser.find_elements("css selector", ".document td")] == ['x "y"', "<b>,\\u000a2"]
+    assert [cell.text for cell in page.browser.find_elements("css selector", ".document td")] == [
+        'x "y"',
+        "<b>,\\u000a2",
+    ]
     page.click("b.md")
     page.sees("<script>document.title='run'</script>")
     assert page.find(".document strong").text == "bold"
@@ -363,4 +418,6 @@ def test_an_object_gets_tags_and_says_why_it_stays(page, s3):
     page.find("[name=value]").send_keys("a b")
     page.click("Save")
     page.sees("Change tags")
-    assert s3.get_object_tagging(Bucket=bucket, Key="a")["TagSet"] == [{"Key": "team", "Value": "a b"}]
+    assert s3.get_object_tagging(Bucket=bucket, Key="a")["TagSet"] == [
+        {"Key": "team", "Value": "a b"}
+    ]

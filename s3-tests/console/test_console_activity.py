@@ -22,19 +22,32 @@ def page(browser, server):
 
 def rows(page):
     """Returns the texts of the listed requests."""
-    return page.browser.execute_script("return [...document.querySelectorAll('.requests tbody tr')].map(row => row.innerText)")
+    return page.browser.execute_script(
+        "return [...document.querySelectorAll('.requests tbody tr')].map(row => row.innerText)"
+    )
 
 
 def test_requests_are_listed_as_they_are_answered(page, s3, bucket):
     page.open(f"activity?text={bucket}+{ROOT_ACCESS_KEY}")
     page.sees("Latest requests")
     s3.put_object(Bucket=bucket, Key="<b>seen</b>.txt", Body=b"12345")
-    wait_until("the PutObject", lambda: any("PutObject" in row and f"{bucket}/<b>seen</b>.txt" in row and "5 B" in row for row in rows(page)), WAIT_S)
+    wait_until(
+        "the PutObject",
+        lambda: any(
+            "PutObject" in row and f"{bucket}/<b>seen</b>.txt" in row and "5 B" in row
+            for row in rows(page)
+        ),
+        WAIT_S,
+    )
 
     with pytest.raises(s3.exceptions.NoSuchKey) as refusal:
         s3.get_object(Bucket=bucket, Key="absent")
     page.press("select option[value='4xx']")
-    wait_until("only the error", lambda: ["404" in row and "NoSuchKey" in row for row in rows(page)] == [True], WAIT_S)
+    wait_until(
+        "only the error",
+        lambda: ["404" in row and "NoSuchKey" in row for row in rows(page)] == [True],
+        WAIT_S,
+    )
     page.press(".requests tbody a")
     page.sees(refusal.value.response["ResponseMetadata"]["RequestId"])
     assert page.errors() == []

@@ -1,4 +1,5 @@
-"""Chromium: every page of the console on a cluster, as axe and a person see it, while a datanode fails and returns.
+"""Chromium: every page of the console on a cluster, as axe and a person see it, while a datanode
+fails and returns.
 
 `CONSOLE_FILES=2000 CONSOLE_MIB=1024` uploads as much as people do.
 """
@@ -54,7 +55,16 @@ def test_every_page_of_a_cluster_serves_everybody(browser, cluster, tmp_path):
     page.sign_in()
     where = f"bucket={bucket}&prefix=notes/&key=notes/a.md"
     bucket_pages = [f"{page}?bucket={bucket}" for page in ("objects", "bucket", "access")]
-    addresses = ["overview", "objects", *bucket_pages, f"objects?{where}", f"where?{where}", "access", "cluster", "activity"]
+    addresses = [
+        "overview",
+        "objects",
+        *bucket_pages,
+        f"objects?{where}",
+        f"where?{where}",
+        "access",
+        "cluster",
+        "activity",
+    ]
     for width in WIDTHS:
         metrics = {"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": width < 600}
         browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
@@ -63,9 +73,16 @@ def test_every_page_of_a_cluster_serves_everybody(browser, cluster, tmp_path):
             for address in addresses:
                 page.open(address)
                 page.find("h1")
-                wait_until("the page", lambda: "Loading" not in page.text() and "Asking" not in page.text(), WAIT_S)
+                wait_until(
+                    "the page",
+                    lambda: "Loading" not in page.text() and "Asking" not in page.text(),
+                    WAIT_S,
+                )
                 assert findings_of(browser) == [], (width, features, address)
-                assert browser.execute_script("return document.body.scrollWidth") <= width, (width, address)
+                assert browser.execute_script("return document.body.scrollWidth") <= width, (
+                    width,
+                    address,
+                )
     assert page.errors() == []
 
 

@@ -1,4 +1,6 @@
-"""Neither strangers nor users can take all connections of the console's port or the operators' port."""
+"""Neither strangers nor users can take all connections of the console's port or the operators'
+port.
+"""
 
 import contextlib
 
@@ -22,7 +24,9 @@ def held(address, heads, addresses=1):
     with contextlib.ExitStack() as stack:
         for number, head in enumerate(heads):
             place = number % addresses
-            connection = stack.enter_context(Connection(address, f"127.0.{place // 200}.{1 + place % 200}"))
+            connection = stack.enter_context(
+                Connection(address, f"127.0.{place // 200}.{1 + place % 200}")
+            )
             connection.send(head)
             if head.endswith(b"\r\n\r\n"):
                 connection.read_head()
@@ -36,10 +40,17 @@ def check_that_root_is_served(server):
 
 
 @pytest.mark.parametrize("addresses", [1, CONNECTIONS])
-@pytest.mark.parametrize(("method", "target"), [("POST", "/api/share"), ("POST", "/api/admin?to=/"), ("GET", "/api/s3?to=/")])
+@pytest.mark.parametrize(
+    ("method", "target"),
+    [("POST", "/api/share"), ("POST", "/api/admin?to=/"), ("GET", "/api/s3?to=/")],
+)
 def test_a_user_cannot_keep_root_out(server, method, target, addresses):
     console = address_of(server, "console")
-    headers = [HOST, *session_of(sign_in(console, ALT_ACCESS_KEY, ALT_SECRET_KEY)), *(NO_BODY if method == "POST" else [])]
+    headers = [
+        HOST,
+        *session_of(sign_in(console, ALT_ACCESS_KEY, ALT_SECRET_KEY)),
+        *(NO_BODY if method == "POST" else []),
+    ]
     of_root = head_bytes("GET", "/api/s3?to=/", [HOST, *session_of(sign_in(console))])
     with Connection(console) as earlier:
         earlier.send(of_root)
@@ -53,7 +64,11 @@ def test_a_user_cannot_keep_root_out(server, method, target, addresses):
 
 @pytest.mark.parametrize("port", ["console", "admin"])
 def test_strangers_cannot_keep_root_out(server, port):
-    heads = [b"", b"GET / HTTP/1.1\r\nHo", head_bytes("POST", "/api/session", [HOST, (TOKEN_HEADER, "1"), *NO_BODY])]
+    heads = [
+        b"",
+        b"GET / HTTP/1.1\r\nHo",
+        head_bytes("POST", "/api/session", [HOST, (TOKEN_HEADER, "1"), *NO_BODY]),
+    ]
     with held(address_of(server, port), heads * (CONNECTIONS // 3), addresses=20):
         check_that_root_is_served(server)
 
@@ -61,7 +76,10 @@ def test_strangers_cannot_keep_root_out(server, port):
 def test_readiness_answers_while_a_script_of_root_leaks_connections(server):
     admin = address_of(server, "admin")
     target = "/api/v1/volumes?challenge=" + send(admin, "GET", "/api/v1/challenge").body.decode()
-    signed = [Signer().headers("POST", target, [HOST, ("x-nonce", str(n)), *NO_BODY], EMPTY_SHA256) for n in range(CONNECTIONS)]
+    signed = [
+        Signer().headers("POST", target, [HOST, ("x-nonce", str(n)), *NO_BODY], EMPTY_SHA256)
+        for n in range(CONNECTIONS)
+    ]
     with held(admin, [head_bytes("POST", target, headers) for headers in signed]):
         check_that_root_is_served(server)
 
@@ -71,7 +89,13 @@ def test_padded_chunks_of_a_stranger_take_no_memory(make_server):
     server = make_server().start()
     before = server.resident_bytes()
     with Connection(address_of(server, "console")) as connection:
-        connection.send(head_bytes("POST", "/api/session", [HOST, (TOKEN_HEADER, "1"), ("Transfer-Encoding", "chunked")]))
+        connection.send(
+            head_bytes(
+                "POST",
+                "/api/session",
+                [HOST, (TOKEN_HEADER, "1"), ("Transfer-Encoding", "chunked")],
+            )
+        )
         # On a busy machine, the deadline for the body ends the request first.
         with contextlib.suppress(ConnectionError):
             for _ in range(1000):

@@ -1,4 +1,6 @@
-"""Chromium: changes every setting of a bucket by its form, writes policies, and asks who may do what."""
+"""Chromium: changes every setting of a bucket by its form, writes policies, and asks who may do
+what.
+"""
 
 import json
 import os
@@ -8,9 +10,9 @@ import urllib.request
 
 import pytest
 
-from harness.running import run
 from harness.clients import fresh_name, refusal
 from harness.console import WAIT_S
+from harness.running import run
 from harness.server import ALT_ACCESS_KEY, ALT_ID, ALT_SECRET_KEY, ROOT_SECRET_KEY
 from harness.waiting import wait_until
 
@@ -32,8 +34,15 @@ class Settings:
     def fill(self, name, *values):
         """Fills fields with this name, one after another."""
         for index, value in enumerate(values):
+
             def field(index=index):
-                return (self.page.browser.find_elements("css selector", f".setting [name={name}]")[index:] or [None])[0]
+                return (
+                    self.page.browser.find_elements("css selector", f".setting [name={name}]")[
+                        index:
+                    ]
+                    or [None]
+                )[0]
+
             field = wait_until(f"field {index} with the name {name}", field, WAIT_S)
             if field.tag_name == "select":
                 field.find_element("css selector", f"option[value='{value}']").click()
@@ -50,7 +59,11 @@ class Settings:
     def save(self):
         """Saves. The form closes once the setting is stored."""
         self.page.click("Save")
-        wait_until("the form to close", lambda: not self.page.browser.find_elements("css selector", ".setting form"), WAIT_S)
+        wait_until(
+            "the form to close",
+            lambda: not self.page.browser.find_elements("css selector", ".setting form"),
+            WAIT_S,
+        )
 
 
 def can_read(url):
@@ -71,20 +84,28 @@ def test_each_setting_has_a_form(page, s3, bucket):
     forms.fill("value", "web", "42")
     forms.save()
     page.sees("team = web, cost = 42")
-    assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == [{"Key": "team", "Value": "web"}, {"Key": "cost", "Value": "42"}]
+    assert s3.get_bucket_tagging(Bucket=bucket)["TagSet"] == [
+        {"Key": "team", "Value": "web"},
+        {"Key": "cost", "Value": "42"},
+    ]
 
     forms.open("website")
     forms.fill("index", "start.html")
     forms.fill("error", "lost.html")
     forms.save()
     website = s3.get_bucket_website(Bucket=bucket)
-    assert (website["IndexDocument"], website["ErrorDocument"]) == ({"Suffix": "start.html"}, {"Key": "lost.html"})
+    assert (website["IndexDocument"], website["ErrorDocument"]) == (
+        {"Suffix": "start.html"},
+        {"Key": "lost.html"},
+    )
 
     forms.open("cors")
     forms.fill("origins0", "https://a.example.org, https://*.example.com")
     forms.tick("methods0", "GET", "PUT")
     forms.save()
-    page.sees("Pages of https://a.example.org and https://*.example.com may read and store objects.")
+    page.sees(
+        "Pages of https://a.example.org and https://*.example.com may read and store objects."
+    )
     [rule] = s3.get_bucket_cors(Bucket=bucket)["CORSRules"]
     assert rule["AllowedOrigins"] == ["https://a.example.org", "https://*.example.com"]
     assert rule["AllowedMethods"] == ["GET", "PUT"]
@@ -107,7 +128,12 @@ def test_each_setting_has_a_form(page, s3, bucket):
 
 
 def test_rules_that_delete_say_before_what_they_would(page, s3, bucket):
-    tagged = {"ID": "tagged", "Status": "Enabled", "Filter": {"Tag": {"Key": "team", "Value": "web"}}, "Expiration": {"Days": 3}}
+    tagged = {
+        "ID": "tagged",
+        "Status": "Enabled",
+        "Filter": {"Tag": {"Key": "team", "Value": "web"}},
+        "Expiration": {"Days": 3},
+    }
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [tagged]})
     s3.put_object(Bucket=bucket, Key="tmp/<i>old</i>", Body=b"x" * 2048)
     forms = Settings(page, bucket)
@@ -136,9 +162,15 @@ def test_rules_that_delete_say_before_what_they_would(page, s3, bucket):
 
 def test_saving_a_form_changes_only_what_a_person_changed(page, s3, bucket):
     days = {"Status": "Enabled", "Expiration": {"Days": 3}}
-    rules = [{"ID": "space", "Filter": {"Prefix": "tmp "}, **days}, {"ID": "lines", "Filter": {"Prefix": "a\nb"}, **days}]
+    rules = [
+        {"ID": "space", "Filter": {"Prefix": "tmp "}, **days},
+        {"ID": "lines", "Filter": {"Prefix": "a\nb"}, **days},
+    ]
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": rules})
-    default = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"}, "BucketKeyEnabled": True}
+    default = {
+        "ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"},
+        "BucketKeyEnabled": True,
+    }
     s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": [default]})
     forms = Settings(page, bucket)
     forms.open("lifecycle")
@@ -149,16 +181,23 @@ def test_saving_a_form_changes_only_what_a_person_changed(page, s3, bucket):
     assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == rules
     forms.open("encryption")
     forms.save()
-    assert s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"]["Rules"] == [default]
+    assert s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"][
+        "Rules"
+    ] == [default]
 
 
 def test_saving_a_form_asks_if_others_changed_the_setting_meanwhile(page, s3, bucket):
     def rules():
-        return [rule["Expiration"]["Days"] for rule in s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]]
+        return [
+            rule["Expiration"]["Days"]
+            for rule in s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
+        ]
 
     def change(days):
         rule = {"Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": days}}
-        s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
+        s3.put_bucket_lifecycle_configuration(
+            Bucket=bucket, LifecycleConfiguration={"Rules": [rule]}
+        )
 
     change(1)
     forms = Settings(page, bucket)
@@ -170,7 +209,11 @@ def test_saving_a_form_asks_if_others_changed_the_setting_meanwhile(page, s3, bu
     page.sees("This setting has changed since you opened it.")
     assert rules() == [2]
     page.click("Load the new state")
-    wait_until("one rule", lambda: len(page.browser.find_elements("css selector", ".setting fieldset")) == 1, WAIT_S)
+    wait_until(
+        "one rule",
+        lambda: len(page.browser.find_elements("css selector", ".setting fieldset")) == 1,
+        WAIT_S,
+    )
     assert page.find("[name=days0]").get_property("value") == "2"
     forms.fill("days0", "3")
     change(4)
@@ -179,7 +222,11 @@ def test_saving_a_form_asks_if_others_changed_the_setting_meanwhile(page, s3, bu
     # Whoever saves anyway knows of one change, not of the next.
     change(5)
     page.click("Save anyway")
-    wait_until("the form to ask again", lambda: page.browser.find_elements("xpath", "//button[.='Save anyway' and not(@disabled)]"), WAIT_S)
+    wait_until(
+        "the form to ask again",
+        lambda: page.browser.find_elements("xpath", "//button[.='Save anyway' and not(@disabled)]"),
+        WAIT_S,
+    )
     assert rules() == [5]
     page.click("Save anyway")
     page.sees("Objects are deleted after 3 days.")
@@ -187,27 +234,54 @@ def test_saving_a_form_asks_if_others_changed_the_setting_meanwhile(page, s3, bu
 
 
 def test_every_form_sees_changes_of_others(page, s3, bucket):
-    s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]})
+    s3.put_bucket_ownership_controls(
+        Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
+    )
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     arn = f"arn:aws:s3:::{bucket}"
-    policy = {"Statement": {"Effect": "Allow", "Principal": {"AWS": ALT_ID}, "Action": "s3:ListBucket", "Resource": arn}}
+    policy = {
+        "Statement": {
+            "Effect": "Allow",
+            "Principal": {"AWS": ALT_ID},
+            "Action": "s3:ListBucket",
+            "Resource": arn,
+        }
+    }
     default = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}
     cors = {"AllowedOrigins": ["https://a.example.org"], "AllowedMethods": ["GET"]}
-    block = {"BlockPublicAcls": True, "IgnorePublicAcls": False, "BlockPublicPolicy": True, "RestrictPublicBuckets": True}
+    block = {
+        "BlockPublicAcls": True,
+        "IgnorePublicAcls": False,
+        "BlockPublicPolicy": True,
+        "RestrictPublicBuckets": True,
+    }
     changes = {
         "bucket": {
-            "lock": lambda: s3.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"}),
-            "encryption": lambda: s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": [default]}),
-            "website": lambda: s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "a.html"}}),
-            "cors": lambda: s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [cors]}),
-            "tags": lambda: s3.put_bucket_tagging(Bucket=bucket, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]}),
+            "lock": lambda: s3.put_object_lock_configuration(
+                Bucket=bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"}
+            ),
+            "encryption": lambda: s3.put_bucket_encryption(
+                Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": [default]}
+            ),
+            "website": lambda: s3.put_bucket_website(
+                Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "a.html"}}
+            ),
+            "cors": lambda: s3.put_bucket_cors(
+                Bucket=bucket, CORSConfiguration={"CORSRules": [cors]}
+            ),
+            "tags": lambda: s3.put_bucket_tagging(
+                Bucket=bucket, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]}
+            ),
         },
         "access": {
             "policy": lambda: s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps(policy)),
-            "public": lambda: s3.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration=block),
+            "public": lambda: s3.put_public_access_block(
+                Bucket=bucket, PublicAccessBlockConfiguration=block
+            ),
             "grants": lambda: s3.put_bucket_acl(Bucket=bucket, GrantRead=f"id={ALT_ID}"),
             "owners": lambda: s3.put_bucket_ownership_controls(
-                Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerPreferred"}]}
+                Bucket=bucket,
+                OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerPreferred"}]},
             ),
         },
     }
@@ -222,7 +296,11 @@ def test_every_form_sees_changes_of_others(page, s3, bucket):
             page.press(".setting form button:not([type=button])")
             page.sees("This setting has changed since you opened it.")
             page.click("Load the new state")
-            wait_until(f"the new state of {setting}", lambda: "has changed since" not in page.text(), WAIT_S)
+            wait_until(
+                f"the new state of {setting}",
+                lambda: "has changed since" not in page.text(),
+                WAIT_S,
+            )
             forms.save()
         page.sees({"bucket": "a = b", "access": "alt may see names of objects."}[kind])
     assert s3.get_bucket_acl(Bucket=bucket)["Grants"][-1]["Permission"] == "READ"
@@ -259,11 +337,19 @@ def test_requests_are_written_into_a_bucket(page, s3, bucket):
     page.click("Save")
     page.sees("The target bucket for logging does not exist")
     s3.create_bucket(Bucket=target)
-    reading = {"Effect": "Allow", "Principal": {"AWS": ALT_ID}, "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{target}/*"}
+    reading = {
+        "Effect": "Allow",
+        "Principal": {"AWS": ALT_ID},
+        "Action": "s3:GetObject",
+        "Resource": f"arn:aws:s3:::{target}/*",
+    }
     s3.put_bucket_policy(Bucket=target, Policy=json.dumps({"Statement": reading}))
     forms.save()
     page.sees(f"Requests to this bucket are written into {target}/all/ every few minutes.")
-    assert [statement["Effect"] for statement in json.loads(s3.get_bucket_policy(Bucket=target)["Policy"])["Statement"]] == ["Allow"] * 2
+    assert [
+        statement["Effect"]
+        for statement in json.loads(s3.get_bucket_policy(Bucket=target)["Policy"])["Statement"]
+    ] == ["Allow"] * 2
     s3.list_objects_v2(Bucket=bucket)
     wait_until("a log", logs, WAIT_S)
     page.click(f"{target}/all/")
@@ -271,7 +357,9 @@ def test_requests_are_written_into_a_bucket(page, s3, bucket):
 
     # What the form does not show stays, and so does a permission that is there.
     grants = [{"Grantee": {"Type": "CanonicalUser", "ID": ALT_ID}, "Permission": "READ"}]
-    s3.put_bucket_ownership_controls(Bucket=target, OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]})
+    s3.put_bucket_ownership_controls(
+        Bucket=target, OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
+    )
     logging = {
         "TargetBucket": target,
         "TargetPrefix": "all/",
@@ -298,7 +386,10 @@ def test_requests_are_written_into_a_bucket(page, s3, bucket):
 
 def test_rules_that_the_form_does_not_show_stay(page, s3, bucket):
     rules = [{"Condition": {"KeyPrefixEquals": "a&b/"}, "Redirect": {"ReplaceKeyPrefixWith": "c/"}}]
-    s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "index.html"}, "RoutingRules": rules})
+    s3.put_bucket_website(
+        Bucket=bucket,
+        WebsiteConfiguration={"IndexDocument": {"Suffix": "index.html"}, "RoutingRules": rules},
+    )
     forms = Settings(page, bucket)
     forms.open("website")
     forms.fill("index", "start.html")
@@ -351,7 +442,12 @@ def test_a_bucket_with_a_lock_is_made(page, s3):
     page.press("[name=keeps] option[value=lock]")
     page.click("Create bucket")
     page.click(bucket)
-    assert s3.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"]["ObjectLockEnabled"] == "Enabled"
+    assert (
+        s3.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"][
+            "ObjectLockEnabled"
+        ]
+        == "Enabled"
+    )
 
 
 def test_a_folder_is_opened_to_everybody(page, server, s3, bucket):
@@ -368,7 +464,9 @@ def test_a_folder_is_opened_to_everybody(page, server, s3, bucket):
     page.click("Allow a public policy")
     page.sees("Blocked in part")
     forms.save()
-    wait_until("everybody to read", lambda: can_read(f"{server.endpoint}/{bucket}/public/a"), WAIT_S)
+    wait_until(
+        "everybody to read", lambda: can_read(f"{server.endpoint}/{bucket}/public/a"), WAIT_S
+    )
     assert not can_read(f"{server.endpoint}/{bucket}/b")
     page.open(f"access?bucket={bucket}")
     page.sees("Anyone may read objects under public/.")
@@ -387,7 +485,11 @@ def test_mistakes_in_a_policy_are_shown_where_they_are(page, s3, bucket):
     write('{\n"Statement": [\n}')
     page.sees("Line 3")
     page.sees("This is not JSON")
-    statement = {"Effect": "Allow", "Principal": {"AWS": "nobody-here"}, "Resource": f"arn:aws:s3:::{bucket}/*"}
+    statement = {
+        "Effect": "Allow",
+        "Principal": {"AWS": "nobody-here"},
+        "Resource": f"arn:aws:s3:::{bucket}/*",
+    }
     write('{"Statement":\n' + json.dumps({**statement, "Action": "s3:GetObjekt"}) + "}")
     page.sees("Line 2")
     page.sees("There is no action s3:GetObjekt.")
@@ -407,7 +509,12 @@ def test_the_server_knows_all_actions_that_are_offered(page, s3, bucket):
     actions = [option.get_property("value") for option in options]
     assert len(actions) > 70
     arn = f"arn:aws:s3:::{bucket}"
-    statement = {"Effect": "Allow", "Principal": {"AWS": ALT_ID}, "Action": actions, "Resource": [arn, f"{arn}/*"]}
+    statement = {
+        "Effect": "Allow",
+        "Principal": {"AWS": ALT_ID},
+        "Action": actions,
+        "Resource": [arn, f"{arn}/*"],
+    }
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": statement}))
     page.open(f"access?bucket={bucket}")
     page.sees(f"{ALT_ID} may do everything.")
@@ -440,7 +547,13 @@ def test_others_see_neither_rules_nor_questions(page, s3, bucket):
 def test_rules_full_of_markup_are_shown_and_never_run(page, s3, bucket):
     markup = "<img src=x onerror=document.title='run'>\u202e"
     arn = f"arn:aws:s3:::{bucket}"
-    statement = {"Sid": markup, "Effect": "Allow", "Principal": {"AWS": ALT_ID}, "Action": "s3:GetObject", "Resource": f"{arn}/{markup}/*"}
+    statement = {
+        "Sid": markup,
+        "Effect": "Allow",
+        "Principal": {"AWS": ALT_ID},
+        "Action": "s3:GetObject",
+        "Resource": f"{arn}/{markup}/*",
+    }
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": statement}))
     cors = [{"ID": markup, "AllowedOrigins": [markup], "AllowedMethods": ["GET"]}]
     s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": cors})
@@ -463,7 +576,9 @@ def test_rules_full_of_markup_are_shown_and_never_run(page, s3, bucket):
         ("Python (minio)", "python", "README.md"),
     ],
 )
-def test_a_snippet_works_as_it_stands(client, program, key, page, s3, bucket, tmp_path, client_environment):
+def test_a_snippet_works_as_it_stands(
+    client, program, key, page, s3, bucket, tmp_path, client_environment
+):
     if program != "python" and shutil.which(program) is None:
         assert "CI" not in os.environ, f"{program} is missing"
         pytest.skip(f"{program} is not installed")
@@ -479,7 +594,9 @@ def test_a_snippet_works_as_it_stands(client, program, key, page, s3, bucket, tm
     assert ROOT_SECRET_KEY not in snippet and "..." in snippet
     snippet = snippet.replace("...", ROOT_SECRET_KEY)
     # Nothing of the tests' own settings may help.
-    environment = {name: value for name, value in client_environment.items() if not name.startswith("AWS_")}
+    environment = {
+        name: value for name, value in client_environment.items() if not name.startswith("AWS_")
+    }
     words = ["python3", "-c"] if program == "python" else ["sh", "-ec"]
     output = run(environment, *words, snippet, cwd=tmp_path)
     if key is None:

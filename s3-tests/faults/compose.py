@@ -1,18 +1,22 @@
 #!/usr/bin/env python3
-"""Starts the compose file, syncs a real tree with the aws cli, and kills one container after another meanwhile.
+"""Starts the compose file, syncs a real tree with the aws cli, and kills one container after
+another meanwhile.
 
     python3 s3-tests/faults/compose.py --binary target/release/ferrozone
 
-First it checks the Dockerfile and the compose file: all copied files must be in a checkout, and ports must be published
-on loopback by default. The test's image contains a binary that was built outside, because compiling takes too long.
+First it checks the Dockerfile and the compose file: all copied files must be in a checkout, and
+ports must be published on loopback by default. The test's image contains a binary that was built
+outside, because compiling takes too long.
 
-If no docker engine runs, it starts one, which needs root, and stops it at the end. It uses the public base image if the
-engine has it or can pull it. Otherwise it makes an image of the same name with debootstrap. Then:
+If no docker engine runs, it starts one, which needs root, and stops it at the end. It uses the
+public base image if the engine has it or can pull it. Otherwise it makes an image of the same name
+with debootstrap. Then:
 
 1. `docker-compose up`, until both gateways are ready.
-2. `aws s3 sync TREE s3://compose/N` through the first gateway, repeatedly under new prefixes. Meanwhile each container
-   except that gateway is killed and started again. The next one is killed once the cluster reports that it is whole.
-   The same is done through the second gateway while the first is killed. No sync may fail.
+2. `aws s3 sync TREE s3://compose/N` through the first gateway, repeatedly under new prefixes.
+   Meanwhile each container except that gateway is killed and started again. The next one is killed
+   once the cluster reports that it is whole. The same is done through the second gateway while the
+   first is killed. No sync may fail.
 3. Every prefix is downloaded through the gateway that did not write it, and compared byte by byte.
 4. All containers are killed at once and started again. One prefix is read back.
 
@@ -39,10 +43,22 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 BASE_IMAGE = "debian:bookworm-slim"
 IMAGE = "ferrozone"
 BUCKET = "compose"
-GATEWAYS = {"gateway1": ("http://127.0.0.1:9000", "http://127.0.0.1:9001"), "gateway2": ("http://127.0.0.1:9010", "http://127.0.0.1:9011")}
+GATEWAYS = {
+    "gateway1": ("http://127.0.0.1:9000", "http://127.0.0.1:9001"),
+    "gateway2": ("http://127.0.0.1:9010", "http://127.0.0.1:9011"),
+}
 # The containers that are killed while the tree is synced through a gateway.
 KILLED = {
-    "gateway1": ["meta1", "datanode1", "meta2", "datanode2", "meta3", "datanode3", "datanode4", "gateway2"],
+    "gateway1": [
+        "meta1",
+        "datanode1",
+        "meta2",
+        "datanode2",
+        "meta3",
+        "datanode3",
+        "datanode4",
+        "gateway2",
+    ],
     "gateway2": ["gateway1"],
 }
 OTHER = {"gateway1": "gateway2", "gateway2": "gateway1"}
@@ -53,9 +69,11 @@ ENGINE_END_S = 60
 # Maximum time to pull the base image. If the registry cannot be reached, the image is made here.
 PULL_DEADLINE_S = 60
 WHOLE_DEADLINE_S = 60
-# How long a killed container stays down: longer than a request may take, but too short for a datanode to count as dead.
+# How long a killed container stays down: longer than a request may take, but too short for a
+# datanode to count as dead.
 AWAY_S = 2
-# Maximum number of log entries that a Raft member may be behind its leader and still count as up to date.
+# Maximum number of log entries that a Raft member may be behind its leader and still count as up to
+# date.
 LAG_MAX = 2000
 
 
@@ -64,15 +82,21 @@ def say(text):
 
 
 def run(*words, check=True, **options):
-    """Runs a program. Without `check`, the caller must handle failures, including that the program does not exist."""
+    """Runs a program. Without `check`, the caller must handle failures, including that the program
+    does not exist.
+    """
     try:
-        outcome = subprocess.run([str(word) for word in words], capture_output=True, text=True, **options)
+        outcome = subprocess.run(
+            [str(word) for word in words], capture_output=True, text=True, **options
+        )
     except (FileNotFoundError, subprocess.TimeoutExpired) as error:
         if check:
             raise SystemExit(f"{' '.join(map(str, words))}: {error}")
         return subprocess.CompletedProcess(words, 127, "", str(error))
     if check and outcome.returncode != 0:
-        raise SystemExit(f"{' '.join(map(str, words))}: exit {outcome.returncode}\n{outcome.stdout[-2000:]}\n{outcome.stderr[-4000:]}")
+        raise SystemExit(
+            f"{' '.join(map(str, words))}: exit {outcome.returncode}\n{outcome.stdout[-2000:]}\n{outcome.stderr[-4000:]}"
+        )
     return outcome
 
 
@@ -86,15 +110,23 @@ def wait_until(what, deadline_s, lacks, pause_s=0.25):
 
 
 def need_programs():
-    """Fails if a program is missing. Skipping the test instead would let it pass without having run."""
+    """Fails if a program is missing. Skipping the test instead would let it pass without having
+    run.
+    """
     for program in ("docker", "aws", "tar"):
         if shutil.which(program) is None:
-            raise SystemExit(f"{program} is needed: apt-get install docker.io docker-compose debootstrap, or another way")
+            raise SystemExit(
+                f"{program} is needed: apt-get install docker.io docker-compose debootstrap, or another way"
+            )
     if run("docker", "info", check=False).returncode != 0:
         if shutil.which("dockerd") is None:
-            raise SystemExit("no docker engine answers, and there is no dockerd to start: apt-get install docker.io")
+            raise SystemExit(
+                "no docker engine answers, and there is no dockerd to start: apt-get install docker.io"
+            )
         if os.geteuid() != 0:
-            raise SystemExit("no docker engine answers, and only root can start one: start dockerd, or run this as root")
+            raise SystemExit(
+                "no docker engine answers, and only root can start one: start dockerd, or run this as root"
+            )
 
 
 class Engine:
@@ -111,9 +143,12 @@ class Engine:
                 self.process = subprocess.Popen(
                     [
                         "dockerd",
-                        "--data-root", self.directory / "docker",
-                        "--exec-root", self.directory / "docker-exec",
-                        "--pidfile", self.directory / "dockerd.pid",
+                        "--data-root",
+                        self.directory / "docker",
+                        "--exec-root",
+                        self.directory / "docker-exec",
+                        "--pidfile",
+                        self.directory / "dockerd.pid",
                     ],
                     stdout=out,
                     stderr=out,
@@ -129,7 +164,9 @@ class Engine:
 
     def lacks(self):
         if self.process is not None and self.process.poll() is not None:
-            raise SystemExit(f"dockerd ended with {self.process.returncode}; is this machine allowed to run containers?")
+            raise SystemExit(
+                f"dockerd ended with {self.process.returncode}; is this machine allowed to run containers?"
+            )
         info = run("docker", "info", check=False)
         return info.returncode != 0 and info.stderr
 
@@ -178,13 +215,17 @@ class Cluster:
 
     def is_ready(self, service):
         try:
-            with urllib.request.urlopen(f"{GATEWAYS[service][1]}/healthz/ready", timeout=2) as answer:
+            with urllib.request.urlopen(
+                f"{GATEWAYS[service][1]}/healthz/ready", timeout=2
+            ) as answer:
                 return answer.status == 200
         except (urllib.error.URLError, OSError):
             return False
 
     def wait_ready(self, service, deadline_s=UP_DEADLINE_S):
-        wait_until(f"{service} ready", deadline_s, lambda: not self.is_ready(service) and "it is not")
+        wait_until(
+            f"{service} ready", deadline_s, lambda: not self.is_ready(service) and "it is not"
+        )
 
     def wait_whole(self):
         """Waits until the cluster's own status shows every node in service."""
@@ -203,7 +244,9 @@ class Cluster:
         wait_until("a whole cluster", WHOLE_DEADLINE_S, lacks)
 
     def credentials(self):
-        text = self.compose("exec", "-T", "gateway1", "cat", "/cluster/nodes/gateway1/credentials.json").stdout
+        text = self.compose(
+            "exec", "-T", "gateway1", "cat", "/cluster/nodes/gateway1/credentials.json"
+        ).stdout
         return json.loads(text)
 
     def logs(self):
@@ -211,14 +254,18 @@ class Cluster:
 
 
 def lacks_of(status):
-    """Returns what is missing according to the cluster's status, or nothing if the cluster is whole."""
+    """Returns what is missing according to the cluster's status, or nothing if the cluster is
+    whole.
+    """
     for name in ("om_group", "scm_group"):
         group = status[name]
         if not group or not group["leader"]:
             return f"{name} has no leader"
         for info in group["members"]:
             is_leader = info["member"]["raft_id"] == group["leader"]
-            is_level = info["is_active"] and (info["match_index"] or 0) + LAG_MAX >= group["commit_index"]
+            is_level = (
+                info["is_active"] and (info["match_index"] or 0) + LAG_MAX >= group["commit_index"]
+            )
             if not (is_leader or is_level):
                 return f"{name}: {info['member']['node']} is away or behind"
     silent = [one["node"] for one in status["datanodes"] if one["liveness"] != "live"]
@@ -229,7 +276,11 @@ class Aws:
     """The aws cli without retries, so that every failed request fails the test."""
 
     def __init__(self, directory, endpoint, credentials):
-        kept = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "FERROZONE_"))}
+        kept = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith(("AWS_", "FERROZONE_"))
+        }
         self.directory = directory
         self.environment = {
             **kept,
@@ -248,7 +299,9 @@ class Aws:
 
 
 def gather(tree, files, total):
-    """Fills the tree with this repository's sources and then with generated files until it is large enough."""
+    """Fills the tree with this repository's sources and then with generated files until it is large
+    enough.
+    """
     count, held = 0, 0
     listed = run("git", "ls-files", "-z", cwd=ROOT).stdout.split("\0")
     for name in filter(None, listed):
@@ -271,7 +324,9 @@ def compare(tree, got):
     wanted = {path.relative_to(tree) for path in tree.rglob("*") if path.is_file()}
     found = {path.relative_to(got) for path in got.rglob("*") if path.is_file()}
     if wanted != found:
-        raise SystemExit(f"missing {sorted(wanted - found)[:5]}, extra {sorted(found - wanted)[:5]}")
+        raise SystemExit(
+            f"missing {sorted(wanted - found)[:5]}, extra {sorted(found - wanted)[:5]}"
+        )
     for path in wanted:
         if not filecmp.cmp(tree / path, got / path, shallow=False):
             raise SystemExit(f"{path} differs")
@@ -294,10 +349,14 @@ class Syncs:
     def _work(self):
         while not self.is_enough.is_set():
             prefix = f"{self.name}/{len(self.prefixes)}"
-            outcome = self.aws.do("sync", self.tree, f"s3://{BUCKET}/{prefix}", "--only-show-errors", check=False)
+            outcome = self.aws.do(
+                "sync", self.tree, f"s3://{BUCKET}/{prefix}", "--only-show-errors", check=False
+            )
             if outcome.returncode != 0:
                 errors = outcome.stderr.strip().splitlines()
-                self.failure = f"the sync of prefix {prefix} met {len(errors)} errors, first: {errors[:1]}"
+                self.failure = (
+                    f"the sync of prefix {prefix} met {len(errors)} errors, first: {errors[:1]}"
+                )
                 return
             self.prefixes.append(prefix)
 
@@ -324,34 +383,59 @@ def kill_in_turn(cluster, services, syncs):
         run("docker", "start", container)
         cluster.wait_whole()
         syncs.check()
-        say(f"killed {service}: whole again after {time.monotonic() - killed:.1f} s, {len(syncs.prefixes)} syncs done")
+        say(
+            f"killed {service}: whole again after {time.monotonic() - killed:.1f} s, {len(syncs.prefixes)} syncs done"
+        )
 
 
 def check_files():
-    """Checks that any builder can build the image from a checkout, and that by default only loopback is served."""
+    """Checks that any builder can build the image from a checkout, and that by default only
+    loopback is served.
+    """
     for number, line in enumerate((ROOT / "Dockerfile").read_text().splitlines(), 1):
         words = line.split()
-        if words[:1] not in (["COPY"], ["ADD"]) or any(word.startswith("--from=") for word in words):
+        if words[:1] not in (["COPY"], ["ADD"]) or any(
+            word.startswith("--from=") for word in words
+        ):
             continue
         for source in [word for word in words[1:-1] if not word.startswith("--")]:
             if not run("git", "ls-files", "--", source, cwd=ROOT).stdout:
-                raise SystemExit(f"Dockerfile:{number}: a checkout has no {source}, and the older builder builds every stage")
+                raise SystemExit(
+                    f"Dockerfile:{number}: a checkout has no {source}, and the older builder builds every stage"
+                )
     for number, line in enumerate((ROOT / "docker-compose.yml").read_text().splitlines(), 1):
         if not line.strip().startswith("ports:"):
             continue
         for port in line.split('"')[1::2]:
             if not port.startswith("${FERROZONE_BIND:-127.0.0.1}:"):
-                raise SystemExit(f"docker-compose.yml:{number}: {port} is open to the network without being told")
+                raise SystemExit(
+                    f"docker-compose.yml:{number}: {port} is open to the network without being told"
+                )
 
 
 def build_image(arguments, directory):
     context = directory / "context"
     context.mkdir(exist_ok=True)
     # Remove the debug information. It is most of the binary and is not needed here.
-    if run("strip", "-g", "-o", context / "ferrozone", arguments.binary, check=False).returncode != 0:
+    if (
+        run("strip", "-g", "-o", context / "ferrozone", arguments.binary, check=False).returncode
+        != 0
+    ):
         shutil.copy(arguments.binary, context / "ferrozone")
-    (context / "Dockerfile").write_text(f"FROM {BASE_STAGE_IMAGE}\nCOPY ferrozone /usr/local/bin/ferrozone\n")
-    run("docker", "build", "--target", "base", "-t", BASE_STAGE_IMAGE, "-f", ROOT / "Dockerfile", context)
+    (context / "Dockerfile").write_text(
+        f"FROM {BASE_STAGE_IMAGE}\nCOPY ferrozone /usr/local/bin/ferrozone\n"
+    )
+    run(
+        "docker",
+        "build",
+        "--target",
+        "base",
+        "-t",
+        BASE_STAGE_IMAGE,
+        "-f",
+        ROOT / "Dockerfile",
+        context,
+    )
     run("docker", "build", "-t", IMAGE, context)
     run("docker", "run", "--rm", IMAGE, "--version")
 
@@ -372,25 +456,37 @@ def test(arguments, directory):
             cluster.wait_whole()
             say("up")
             credentials = cluster.credentials()
-            aws = {service: Aws(directory, s3, credentials) for service, (s3, _) in GATEWAYS.items()}
+            aws = {
+                service: Aws(directory, s3, credentials) for service, (s3, _) in GATEWAYS.items()
+            }
             aws["gateway1"].do("mb", f"s3://{BUCKET}")
             for through, services in KILLED.items():
                 syncs = Syncs(aws[through], tree, through)
                 kill_in_turn(cluster, services, syncs)
                 prefixes = syncs.finish()
-                say(f"{len(prefixes)} syncs through {through} without an error while {len(services)} containers were killed in turn")
+                say(
+                    f"{len(prefixes)} syncs through {through} without an error while {len(services)} containers were killed in turn"
+                )
                 for prefix in prefixes:
-                    aws[OTHER[through]].do("sync", f"s3://{BUCKET}/{prefix}", directory / "got", "--only-show-errors")
+                    aws[OTHER[through]].do(
+                        "sync", f"s3://{BUCKET}/{prefix}", directory / "got", "--only-show-errors"
+                    )
                     told = compare(tree, directory / "got")
                     shutil.rmtree(directory / "got")
-                say(f"downloaded through {OTHER[through]}: {told} in each of {len(prefixes)} prefixes")
-            everything = [cluster.container(service) for services in KILLED.values() for service in services]
+                say(
+                    f"downloaded through {OTHER[through]}: {told} in each of {len(prefixes)} prefixes"
+                )
+            everything = [
+                cluster.container(service) for services in KILLED.values() for service in services
+            ]
             run("docker", "kill", *everything)
             run("docker", "start", *everything)
             for service in GATEWAYS:
                 cluster.wait_ready(service)
             cluster.wait_whole()
-            aws["gateway1"].do("sync", f"s3://{BUCKET}/{prefixes[0]}", directory / "got", "--only-show-errors")
+            aws["gateway1"].do(
+                "sync", f"s3://{BUCKET}/{prefixes[0]}", directory / "got", "--only-show-errors"
+            )
             say(f"after all were killed at once: {compare(tree, directory / 'got')}")
         except BaseException:
             say(cluster.logs())
@@ -412,11 +508,15 @@ def stop_at(deadline_s):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--binary", type=pathlib.Path, required=True)
     parser.add_argument("--files", type=int, default=1500)
     parser.add_argument("--megabytes", type=int, default=150)
-    parser.add_argument("--dir", type=pathlib.Path, help="a directory with room; a temporary one when absent")
+    parser.add_argument(
+        "--dir", type=pathlib.Path, help="a directory with room; a temporary one when absent"
+    )
     parser.add_argument("--deadline", type=int, default=900, metavar="SECONDS")
     arguments = parser.parse_args()
     stop_at(arguments.deadline)

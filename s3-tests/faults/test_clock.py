@@ -51,7 +51,9 @@ class Clock:
 
 @pytest.fixture
 def clock(tmp_path, monkeypatch):
-    libraries = glob.glob("/usr/lib*/faketime/libfaketimeMT.so.1") + glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+    libraries = glob.glob("/usr/lib*/faketime/libfaketimeMT.so.1") + glob.glob(
+        "/usr/lib/*/faketime/libfaketimeMT.so.1"
+    )
     assert libraries, "libfaketime is not installed"
     clock = Clock(tmp_path / "offset")
     monkeypatch.setenv("LD_PRELOAD", libraries[0])
@@ -63,7 +65,9 @@ def clock(tmp_path, monkeypatch):
 
 
 def warnings(server):
-    return " ".join(problem["what"] for problem in problems(server) if "confirm-time" in problem["action"])
+    return " ".join(
+        problem["what"] for problem in problems(server) if "confirm-time" in problem["action"]
+    )
 
 
 def make_locked(s3):
@@ -89,7 +93,10 @@ def check_new_dates(s3, clock):
 
 
 def is_locked(s3, key, head):
-    return refusal(s3.delete_object, Bucket="locked", Key=key, VersionId=head["VersionId"]) == (403, "AccessDenied")
+    return refusal(s3.delete_object, Bucket="locked", Key=key, VersionId=head["VersionId"]) == (
+        403,
+        "AccessDenied",
+    )
 
 
 def expire_after_a_day(s3, bucket):
@@ -112,7 +119,10 @@ def test_dates_are_right_again_after_a_start_with_the_clock_ahead(make_server, c
 
     s3 = clock.restart(server, RIGHT)
     check_new_dates(s3, clock)
-    assert any(f"reached {wrong['LastModified'] + late:%Y-%m-%d}" in warnings(server) for late in (RIGHT, HOUR))
+    assert any(
+        f"reached {wrong['LastModified'] + late:%Y-%m-%d}" in warnings(server)
+        for late in (RIGHT, HOUR)
+    )
 
     admin(server, "om", "confirm-time")
     assert not warnings(server)
@@ -137,8 +147,14 @@ def test_versions_keep_their_order_and_ids(make_server, clock):
     assert s3.head_object(Bucket="box", Key="k")["LastModified"] <= clock.now()
 
     while ids:
-        pages = s3.get_paginator("list_object_versions").paginate(Bucket="box", Prefix="k", MaxKeys=1)
-        listed = [item for page in pages for item in page.get("Versions", []) + page.get("DeleteMarkers", [])]
+        pages = s3.get_paginator("list_object_versions").paginate(
+            Bucket="box", Prefix="k", MaxKeys=1
+        )
+        listed = [
+            item
+            for page in pages
+            for item in page.get("Versions", []) + page.get("DeleteMarkers", [])
+        ]
         assert [item["VersionId"] for item in listed] == ids
         assert listed[0]["IsLatest"]
         s3.delete_object(Bucket="box", Key="k", VersionId=ids.pop(0))

@@ -1,8 +1,9 @@
-"""Crashes the server at each named durable step. No acknowledged write may be lost, and no partial one visible.
+"""Crashes the server at each named durable step. No acknowledged write may be lost, and no partial
+one visible.
 
-A model holds the possible values of each key. After an acknowledged write there is one. After a write without an answer
-there are two, the old value and the new one. After the restart each key must have one of its possible values, and LIST
-must agree with GET.
+A model holds the possible values of each key. After an acknowledged write there is one. After a
+write without an answer there are two, the old value and the new one. After the restart each key
+must have one of its possible values, and LIST must agree with GET.
 """
 
 import itertools
@@ -16,7 +17,8 @@ from harness.clients import client_of, pattern
 from harness.server import SMALL_SIZES, merged
 
 SOURCE = pathlib.Path(__file__).parents[2] / "lib/wire/src/failpoint.rs"
-# Steps that a single node never reaches, because it has no other node to copy replicas or snapshots from.
+# Steps that a single node never reaches, because it has no other node to copy replicas or snapshots
+# from.
 IN_CLUSTERS_ONLY = ("datanode_copy_", "consensus_snapshot_")
 NAMES = [
     name
@@ -60,7 +62,9 @@ class Model:
         return self.possible.get(key, {ABSENT})
 
     def change(self, key, value, call):
-        """Runs a write. It took effect if it was answered, and may have taken effect if it was not."""
+        """Runs a write. It took effect if it was answered, and may have taken effect if it was
+        not.
+        """
         self.possible[key] = self.before(key) | {value}
         try:
             call()
@@ -99,7 +103,11 @@ def work(s3, bucket, model):
             if len(held) == 1 and ABSENT not in held:
                 copy = {"Bucket": bucket, "Key": source}
                 (value,) = held
-                model.change("copy", value, lambda: s3.copy_object(Bucket=bucket, Key="copy", CopySource=copy))
+                model.change(
+                    "copy",
+                    value,
+                    lambda: s3.copy_object(Bucket=bucket, Key="copy", CopySource=copy),
+                )
 
 
 def multipart(s3, bucket, model, key, seed):
@@ -107,11 +115,16 @@ def multipart(s3, bucket, model, key, seed):
     where = {"Bucket": bucket, "Key": key}
     try:
         where["UploadId"] = s3.create_multipart_upload(**where)["UploadId"]
-        etags = [s3.upload_part(**where, PartNumber=n + 1, Body=body)["ETag"] for n, body in enumerate(bodies)]
+        etags = [
+            s3.upload_part(**where, PartNumber=n + 1, Body=body)["ETag"]
+            for n, body in enumerate(bodies)
+        ]
     except Exception as error:
         raise Died from error
     parts = {"Parts": [{"PartNumber": n + 1, "ETag": etag} for n, etag in enumerate(etags)]}
-    model.change(key, b"".join(bodies), lambda: s3.complete_multipart_upload(**where, MultipartUpload=parts))
+    model.change(
+        key, b"".join(bodies), lambda: s3.complete_multipart_upload(**where, MultipartUpload=parts)
+    )
 
 
 @pytest.mark.parametrize("step", [*NAMES, *LATER])
@@ -125,7 +138,9 @@ def test_a_death_at_this_step_loses_nothing(make_server, step):
             s3_bucket(s3)
             work(s3, "crash", model)
         server.process.wait(30)
-    assert server.process.returncode == -6, f"{step}: the process must abort, it ended with {server.process.returncode}"
+    assert server.process.returncode == -6, (
+        f"{step}: the process must abort, it ended with {server.process.returncode}"
+    )
 
     server.start()
     s3 = client_of(server)
@@ -136,7 +151,11 @@ def test_a_death_at_this_step_loses_nothing(make_server, step):
     # The server accepts further writes, and they survive another restart.
     for number in range(3):
         body = pattern(50_000, seed=1000 + number)
-        model.change(f"after-{number}", body, lambda: s3.put_object(Bucket="crash", Key=f"after-{number}", Body=body))
+        model.change(
+            f"after-{number}",
+            body,
+            lambda: s3.put_object(Bucket="crash", Key=f"after-{number}", Body=body),
+        )
     server.kill()
     server.start()
     model.check(client_of(server), "crash")

@@ -1,13 +1,15 @@
-"""Damage that cannot be repaired is reported with the affected keys, and the operator can remove it."""
+"""Damage that cannot be repaired is reported with the affected keys, and the operator can remove
+it.
+"""
 
 import hashlib
 import subprocess
 
+from faults.test_disk import flip, places_of, read_outcome
 from harness.admin import admin, problems, run
 from harness.clients import body_of, client_of, keys_of, pattern, refusal
 from harness.server import SMALL_SIZES, binary
 from harness.waiting import wait_until
-from faults.test_disk import flip, places_of, read_outcome
 
 
 def critical(server, *names):
@@ -65,9 +67,13 @@ def test_a_damaged_entry_of_a_key_is_critical_and_can_be_deleted(make_server):
     s3 = client_of(server)
     # The damage is found without a request for the key.
     wait_until("the key's name in the status", lambda: critical(server, "box/hurt"))
-    assert refusal(s3.list_objects_v2, Bucket="box") == (500, "InternalError"), "a list without the key would be a lie"
+    assert refusal(s3.list_objects_v2, Bucket="box") == (500, "InternalError"), (
+        "a list without the key would be a lie"
+    )
     assert refusal(s3.delete_object, Bucket="box", Key="hurt") == (500, "InternalError")
-    assert run(server, "delete-damaged", "s3://box/well").returncode != 0, "a key that is well is deleted as usual"
+    assert run(server, "delete-damaged", "s3://box/well").returncode != 0, (
+        "a key that is well is deleted as usual"
+    )
 
     assert "deleted" in admin(server, "delete-damaged", "s3://box/hurt")
     assert keys_of(s3, "box") == ["well"]
@@ -76,7 +82,9 @@ def test_a_damaged_entry_of_a_key_is_critical_and_can_be_deleted(make_server):
     assert keys_of(s3, "box") == ["hurt", "well"] and body_of(s3, "box", "hurt") == b"again"
     wait_until("all is well", lambda: is_well(server))
     # The space of the lost key is freed, and the metadata can be backed up again.
-    wait_until("its block is deleted", lambda: not list(places_of(server, pattern(100_000, seed=1)[:64])))
+    wait_until(
+        "its block is deleted", lambda: not list(places_of(server, pattern(100_000, seed=1)[:64]))
+    )
     admin(server, "om", "backup", str(server.directory / "om.backup"))
     server.stop()
 
@@ -97,14 +105,26 @@ def test_keys_whose_data_is_gone_after_a_restore_are_critical(make_server):
     for service in ("om", "scm"):
         (server.data / service).rename(server.directory / f"old-{service}")
     restored = subprocess.run(
-        [binary(), "cluster", "restore", "--data-dir", str(server.data), "--om", str(om), "--scm", str(scm)],
+        [
+            binary(),
+            "cluster",
+            "restore",
+            "--data-dir",
+            str(server.data),
+            "--om",
+            str(om),
+            "--scm",
+            str(scm),
+        ],
         capture_output=True,
         text=True,
     )
     assert restored.returncode == 0, restored.stderr
     server.start()
     # The lost keys are found without being read.
-    wait_until("the number of lost keys", lambda: critical(server, "12 keys cannot be read", "box/key00"))
+    wait_until(
+        "the number of lost keys", lambda: critical(server, "12 keys cannot be read", "box/key00")
+    )
     listed = admin(server, "damage")
     assert all(name in listed for name in gone) and "key12" not in listed
     s3 = client_of(server)
@@ -112,6 +132,9 @@ def test_keys_whose_data_is_gone_after_a_restore_are_critical(make_server):
     for name in gone:
         assert refusal(s3.get_object, Bucket="box", Key=name)[0] == 500
         s3.delete_object(Bucket="box", Key=name)
-    assert all(body_of(s3, "box", name) == pattern(100_000, seed=12 + at) for at, name in enumerate(names[12:]))
+    assert all(
+        body_of(s3, "box", name) == pattern(100_000, seed=12 + at)
+        for at, name in enumerate(names[12:])
+    )
     wait_until("all is well once they are deleted", lambda: is_well(server))
     server.stop()

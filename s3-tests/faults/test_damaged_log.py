@@ -1,14 +1,16 @@
-"""Damage to the metadata log of a server without peers. Either nothing is lost, or the losses are named."""
+"""Damage to the metadata log of a server without peers. Either nothing is lost, or the losses are
+named.
+"""
 
 import shutil
 import subprocess
 
 import pytest
 
+from faults.test_disk import flip, last_written
 from harness.clients import body_of, client_of, keys_of, pattern
 from harness.server import SMALL_SIZES, binary
 from harness.waiting import wait_until
-from faults.test_disk import flip, last_written
 
 KEYS = 30
 
@@ -39,7 +41,13 @@ def check_keys(s3, numbers):
 def test_a_flipped_byte_after_an_orderly_stop_costs_nothing(make_server, group):
     server = filled(make_server)
     # In the segment's header, in the first records, in the middle, in the second last record.
-    for place in (lambda end: 9, lambda end: 104, lambda end: 4200, lambda end: (4096 + end) // 2, lambda end: end - 90):
+    for place in (
+        lambda end: 9,
+        lambda end: 104,
+        lambda end: 4200,
+        lambda end: (4096 + end) // 2,
+        lambda end: end - 90,
+    ):
         server.stop()
         log = newest_log(server, group)
         flip(log, place(last_written(log)))
@@ -52,7 +60,9 @@ def test_a_flipped_byte_after_an_orderly_stop_costs_nothing(make_server, group):
 
 def salvage(server, *more):
     words = [binary(), "cluster", "salvage", str(server.data), *more]
-    return subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60)
+    return subprocess.run(
+        words, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60
+    )
 
 
 def is_refused(server):
@@ -98,7 +108,9 @@ def test_what_a_killed_server_loses_is_named_and_the_rest_comes_back(make_server
 
 
 def test_keys_outlive_the_log_of_containers(make_server):
-    """SCM loses the record of opening the container with all keys, but OM still knows the container."""
+    """SCM loses the record of opening the container with all keys, but OM still knows the
+    container.
+    """
     server = filled(make_server)
     server.kill()
     log = newest_log(server, "scm")
@@ -112,7 +124,6 @@ def test_keys_outlive_the_log_of_containers(make_server):
     s3.put_object(Bucket="box", Key="more", Body=b"more")
     assert body_of(s3, "box", "more") == b"more"
     server.stop()
-
 
 
 def test_keys_outlive_the_log_of_containers_that_were_closed(make_server, tmp_path):

@@ -1,7 +1,9 @@
-"""Damaged pages of the three databases. A killed server starts again and answers correctly, or it says what to do.
+"""Damaged pages of the three databases. A killed server starts again and answers correctly, or it
+says what to do.
 
-Each case damages one page in a copy of the same killed server's data. A few cases run in CI. The following command runs
-a hundred for each file, with a release build, in which redb checks fewer pages when it opens a file:
+Each case damages one page in a copy of the same killed server's data. A few cases run in CI. The
+following command runs a hundred for each file, with a release build, in which redb checks fewer
+pages when it opens a file:
 
     FERROZONE_DAMAGED_PAGES=100 cargo xtask test --release --over inprocess -- test_damaged_pages.py -s
 """
@@ -40,7 +42,9 @@ def garble_sector(page, draw):
 
 
 def damage(path, draw):
-    """Damages a page that is not empty, in one of ten cases the header. Returns a description for messages."""
+    """Damages a page that is not empty, in one of ten cases the header. Returns a description for
+    messages.
+    """
     content = path.read_bytes()
     used = [at for at in range(0, len(content), PAGE) if any(content[at : at + PAGE])]
     at = 0 if draw.random() < 0.1 else draw.choice(used)
@@ -54,16 +58,25 @@ def damage(path, draw):
 
 @pytest.fixture(scope="module")
 def killed(tmp_path_factory):
-    """A killed server and the objects it acknowledged. Most are in the databases, some only in the logs."""
+    """A killed server and the objects it acknowledged. Most are in the databases, some only in the
+    logs.
+    """
     server = Server(tmp_path_factory.mktemp("killed"), SMALL_SIZES)
-    bodies = {f"dir{number % 7}/{number:04}-{'n' * (number % 90)}": pattern(number * 7, seed=number) for number in range(420)}
+    bodies = {
+        f"dir{number % 7}/{number:04}-{'n' * (number % 90)}": pattern(number * 7, seed=number)
+        for number in range(420)
+    }
     try:
         server.start()
         client_of(server).create_bucket(Bucket="box")
         for part in (list(bodies)[:380], list(bodies)[380:]):
             s3 = client_of(server)
             with concurrent.futures.ThreadPoolExecutor(8) as pool:
-                list(pool.map(lambda key: s3.put_object(Bucket="box", Key=key, Body=bodies[key]), part))
+                list(
+                    pool.map(
+                        lambda key: s3.put_object(Bucket="box", Key=key, Body=bodies[key]), part
+                    )
+                )
             if len(part) > 100:
                 server.stop()
                 server.start()
@@ -74,7 +87,9 @@ def killed(tmp_path_factory):
 
 
 def answer_of(call, **arguments):
-    """Returns the answer, or None for an allowed failure: a server error for damaged rows, or a server that ended."""
+    """Returns the answer, or None for an allowed failure: a server error for damaged rows, or a
+    server that ended.
+    """
     try:
         return call(Bucket="box", **arguments)
     except botocore.exceptions.ClientError as error:
@@ -85,7 +100,9 @@ def answer_of(call, **arguments):
 
 
 def count_failed(server, bodies):
-    """Lists and reads all keys and changes some. Each answer must be right. Returns the number of failed calls."""
+    """Lists and reads all keys and changes some. Each answer must be right. Returns the number of
+    failed calls.
+    """
     s3 = client_of(server)
 
     def is_read(key):
@@ -97,7 +114,10 @@ def count_failed(server, bodies):
         outcomes = list(pool.map(is_read, bodies))
     listed = answer_of(s3.list_objects_v2)
     assert listed is None or [entry["Key"] for entry in listed["Contents"]] == sorted(bodies)
-    changes = [answer_of(s3.put_object, Key="new", Body=b"new"), answer_of(s3.delete_object, Key=next(iter(bodies)))]
+    changes = [
+        answer_of(s3.put_object, Key="new", Body=b"new"),
+        answer_of(s3.delete_object, Key=next(iter(bodies))),
+    ]
     return outcomes.count(False) + [listed, *changes].count(None)
 
 
@@ -110,7 +130,9 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
     for case in range(CASES):
         server = make_server(SMALL_SIZES)
         shutil.copytree(original.data, server.data)
-        what = f"case {case} of {name}: " + damage(server.data / name, random.Random(f"{name} {case}"))
+        what = f"case {case} of {name}: " + damage(
+            server.data / name, random.Random(f"{name} {case}")
+        )
         failed = count_failed(server, bodies) if server.launch_and_see() else None
         # The process may be about to end.
         wait_until("the server to be ready or to end", server._ready_or_dead)
@@ -120,17 +142,28 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
         elif server.process.returncode == UNUSABLE:
             outcome = "refused"
         else:
-            # A supervisor would start the server again. It must then refuse to start instead of ending later again.
-            assert not server.launch_and_see(), f"{what}: it ended, and started again\n{server.log()[-3000:]}"
+            # A supervisor would start the server again. It must then refuse to start instead of
+            # ending later again.
+            assert not server.launch_and_see(), (
+                f"{what}: it ended, and started again\n{server.log()[-3000:]}"
+            )
             outcome = "refused after an end"
         log = strip_colours(server.log())
         if outcome.startswith("refused"):
-            assert server.process.returncode == UNUSABLE, f"{what}: {server.process.returncode}\n{log[-3000:]}"
+            assert server.process.returncode == UNUSABLE, (
+                f"{what}: {server.process.returncode}\n{log[-3000:]}"
+            )
         if outcome != "all right":
-            assert name != INDEX, f"{what}: {outcome}, but an index can be made again\n{log[-3000:]}"
-            assert "is damaged" in log and "docs/backup.md" in log, f"{what}: {outcome} without advice\n{log[-3000:]}"
+            assert name != INDEX, (
+                f"{what}: {outcome}, but an index can be made again\n{log[-3000:]}"
+            )
+            assert "is damaged" in log and "docs/backup.md" in log, (
+                f"{what}: {outcome} without advice\n{log[-3000:]}"
+            )
             if outcome == "some keys fail":
-                assert "ferrozone admin damage" in log, f"{what}: no word of how to get rid of damaged keys\n{log[-3000:]}"
+                assert "ferrozone admin damage" in log, (
+                    f"{what}: no word of how to get rid of damaged keys\n{log[-3000:]}"
+                )
         elif "made again from the containers" in log:
             outcome = "all right, index made again"
         assert "panicked" not in log, f"{what}\n{log[-3000:]}"

@@ -13,7 +13,14 @@ import pytest
 from harness.admin import problems
 from harness.clients import body_of, client_of, keys_of, pattern, set_versioning
 from harness.raw import Connection, Raw, head_bytes
-from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY, SMALL_SIZES, binary, merged, strip_colours
+from harness.server import (
+    ALT_ACCESS_KEY,
+    ALT_SECRET_KEY,
+    SMALL_SIZES,
+    binary,
+    merged,
+    strip_colours,
+)
 from harness.waiting import wait_until
 
 MIB = 1 << 20
@@ -24,7 +31,9 @@ def small_disk(directory, size):
     """Mounts a small file system. Skips the test without the right to do so."""
     directory.mkdir()
     mount = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)], capture_output=True, text=True
+        ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)],
+        capture_output=True,
+        text=True,
     )
     if mount.returncode != 0:
         pytest.skip(f"no right to mount a small disk: {mount.stderr.strip()}")
@@ -37,7 +46,9 @@ def small_disk(directory, size):
 @pytest.mark.slow
 def test_a_full_disk_refuses_writes_and_recovers(make_server, tmp_path):
     with small_disk(tmp_path / "disk", 512 * MIB) as disk:
-        sizes = merged(SMALL_SIZES, {"datanode": {"reserve": "8MiB"}, "scm": {"container_size": "32MiB"}})
+        sizes = merged(
+            SMALL_SIZES, {"datanode": {"reserve": "8MiB"}, "scm": {"container_size": "32MiB"}}
+        )
         server = make_server(sizes, directory=disk / "server").start()
         s3 = client_of(server)
         s3.create_bucket(Bucket="box")
@@ -92,18 +103,27 @@ def test_declared_bytes_take_no_space(make_server, tmp_path, uploads):
 
         for number in range(uploads):
             declared = [("Content-Length", str(256 * MIB))]
-            headers = Raw(server.address).signed("PUT", f"/box/{number}", declared, payload_hash="UNSIGNED-PAYLOAD", length=False)
+            headers = Raw(server.address).signed(
+                "PUT", f"/box/{number}", declared, payload_hash="UNSIGNED-PAYLOAD", length=False
+            )
             body = os.urandom(1_000_000)
-            connections.enter_context(Connection(server.address)).send(head_bytes("PUT", f"/box/{number}", headers) + body)
+            connections.enter_context(Connection(server.address)).send(
+                head_bytes("PUT", f"/box/{number}", headers) + body
+            )
             wait_until("the first bytes on the disk", lambda: holds(container, body[:64]))
             alt.put_object(Bucket="other", Key="small", Body=b"x")
             assert container.stat().st_blocks * 512 < (16 + 4 * number) * MIB
 
         body = os.urandom(22 * MIB)
         alt.put_object(Bucket="other", Key="long", Body=body)
-        assert list(server.data.rglob("*.container")) == [container], "the declared bytes filled a container"
+        assert list(server.data.rglob("*.container")) == [container], (
+            "the declared bytes filled a container"
+        )
         server.kill()
-        assert body_of(client_of(server.start(), ALT_ACCESS_KEY, ALT_SECRET_KEY), "other", "long") == body
+        assert (
+            body_of(client_of(server.start(), ALT_ACCESS_KEY, ALT_SECRET_KEY), "other", "long")
+            == body
+        )
         server.kill()
 
 
@@ -130,7 +150,9 @@ def fill_up(directory):
 
 
 def start_without_room(server):
-    """Starts a server on a full disk. Its addresses come from the log, since their file may not fit on the disk."""
+    """Starts a server on a full disk. Its addresses come from the log, since their file may not fit
+    on the disk.
+    """
     server.log_path.unlink(missing_ok=True)
     server.launch()
 
@@ -144,7 +166,9 @@ def start_without_room(server):
 @pytest.mark.parametrize("end", ["stop", "kill"])
 def test_a_server_starts_on_a_full_disk(make_server, tmp_path, end):
     with small_disk(tmp_path / "disk", 256 * MIB) as disk:
-        sizes = merged(SMALL_SIZES, {"datanode": {"reserve": "8MiB"}, "scm": {"container_size": "32MiB"}})
+        sizes = merged(
+            SMALL_SIZES, {"datanode": {"reserve": "8MiB"}, "scm": {"container_size": "32MiB"}}
+        )
         server = make_server(sizes, directory=disk / "server")
         server.log_path, server.out_path = tmp_path / "server.log", tmp_path / "server.out"
         server.start()
@@ -165,7 +189,9 @@ def test_a_server_starts_on_a_full_disk(make_server, tmp_path, end):
             for key in list(bodies)[:10]:
                 s3.delete_object(Bucket="box", Key=key)
                 del bodies[key]
-            wait_until("the space of deleted keys", lambda: shutil.disk_usage(disk).free > free + 5 * MIB)
+            wait_until(
+                "the space of deleted keys", lambda: shutil.disk_usage(disk).free > free + 5 * MIB
+            )
             getattr(server, end)()
 
 
@@ -178,15 +204,21 @@ def test_lifecycle_rules_free_space_on_a_full_disk(make_server, tmp_path):
         s3 = client_of(server)
         pause = [binary(), "admin", *server.operated_by(), "lifecycle"]
         subprocess.run([*pause, "pause"], check=True)
-        deleted, moved = {"Expiration": {"Days": 1}}, {"Transitions": [{"Days": 1, "StorageClass": "GLACIER_IR"}]}
-        # To hide an object or to move it takes space, so the first two buckets must not hold up the last one.
+        deleted, moved = (
+            {"Expiration": {"Days": 1}},
+            {"Transitions": [{"Days": 1, "StorageClass": "GLACIER_IR"}]},
+        )
+        # To hide an object or to move it takes space, so the first two buckets must not hold up the
+        # last one.
         for bucket, action in {"hidden": deleted, "moved": moved, "removed": deleted}.items():
             s3.create_bucket(Bucket=bucket)
             if bucket == "hidden":
                 set_versioning(s3, bucket, "Enabled")
             s3.put_object(Bucket=bucket, Key="k", Body=bytes(MIB))
             rule = {"Status": "Enabled", "Filter": {}, **action}
-            s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
+            s3.put_bucket_lifecycle_configuration(
+                Bucket=bucket, LifecycleConfiguration={"Rules": [rule]}
+            )
         fill_up(disk)
         subprocess.run([*pause, "resume"], check=True)
         wait_until("the last object to expire", lambda: keys_of(s3, "removed") == [])
@@ -194,7 +226,9 @@ def test_lifecycle_rules_free_space_on_a_full_disk(make_server, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(make_server, tmp_path):
+def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(
+    make_server, tmp_path
+):
     with small_disk(tmp_path / "disk", 500 * MIB) as disk:
         server = make_server(directory=disk / "server").start()
         # A refusal that takes longer would look like a server that hangs.
@@ -211,8 +245,12 @@ def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(
                 break
         assert len(stored) >= 3 and len(refusals) == 5
         for refusal in refusals:
-            assert refusal["Code"] == "ServiceUnavailable" and "disks are full" in refusal["Message"], refusal
-        full = wait_until("status says so", lambda: [p for p in problems(server) if p["severity"] == "critical"])
+            assert (
+                refusal["Code"] == "ServiceUnavailable" and "disks are full" in refusal["Message"]
+            ), refusal
+        full = wait_until(
+            "status says so", lambda: [p for p in problems(server) if p["severity"] == "critical"]
+        )
         assert "full" in full[0]["what"] and "delete keys" in full[0]["action"], full
         for key in stored:
             s3.delete_object(Bucket="box", Key=key)
@@ -245,7 +283,11 @@ def read_outcome(s3, key, **more):
     """Returns the body, or None if the client received an error."""
     try:
         return s3.get_object(Bucket="box", Key=key, **more)["Body"].read()
-    except (botocore.exceptions.ClientError, botocore.exceptions.HTTPClientError, botocore.exceptions.IncompleteReadError):
+    except (
+        botocore.exceptions.ClientError,
+        botocore.exceptions.HTTPClientError,
+        botocore.exceptions.IncompleteReadError,
+    ):
         return None
     except botocore.exceptions.ResponseStreamingError:
         return None
@@ -273,7 +315,9 @@ def test_a_flipped_byte_is_never_given(make_server, offset, restart):
     assert read_outcome(s3, "hurt") is None
     assert read_outcome(s3, "well") == other
     # A range without damage may be served, but only with the right bytes.
-    part = read_outcome(s3, "hurt", Range="bytes=131072-131100" if offset < 131_072 else "bytes=0-100")
+    part = read_outcome(
+        s3, "hurt", Range="bytes=131072-131100" if offset < 131_072 else "bytes=0-100"
+    )
     assert part in (None, body[131_072:131_101] if offset < 131_072 else body[:101])
     assert server.is_alive()
 
@@ -303,7 +347,9 @@ def refuses_to_start(server, what):
     assert server.process.returncode not in (0, -6, 101), "a refusal, not a panic"
     log = server.log()
     assert "panicked" not in log
-    assert any(word in log.lower() for word in ("corrupt", "damaged", "restore", "bad record", "checksum")), log[-2000:]
+    assert any(
+        word in log.lower() for word in ("corrupt", "damaged", "restore", "bad record", "checksum")
+    ), log[-2000:]
 
 
 def test_a_damaged_state_is_refused_at_start(make_server):

@@ -1,4 +1,6 @@
-"""One address floods the S3 port and another uploads slowly. A user at a third address must not notice."""
+"""One address floods the S3 port and another uploads slowly. A user at a third address must not
+notice.
+"""
 
 import contextlib
 import resource
@@ -15,16 +17,19 @@ from harness.sigv4 import Signer, sha256
 from harness.waiting import wait_until
 
 STRANGER, SLOW, USER = "127.0.0.2", "127.0.0.4", "127.0.0.3"
-# More than the server accepts (`s3.connections_max`) and more than the usual soft limit of open files.
+# More than the server accepts (`s3.connections_max`) and more than the usual soft limit of open
+# files.
 CONNECTIONS = 4200
 # More uploads than the server had memory for when each used a full batch.
 UPLOADS = 110
 # Disks are probed every ten seconds, so the flood lasts long enough for one probe.
 FLOOD_S, QUIET_S = 11, 4
-# Maximum slowdown of a user's slowest requests. It was below 2 on a quiet machine. Tests run in parallel, so this limit
-# only distinguishes slower requests from those that had to wait for the flood.
+# Maximum slowdown of a user's slowest requests. It was below 2 on a quiet machine. Tests run in
+# parallel, so this limit only distinguishes slower requests from those that had to wait for the
+# flood.
 RATIO_MAX = 50
-# What a server may keep of a flood: the allocator is asked for its free pages once the process has grown by 64 MiB.
+# What a server may keep of a flood: the allocator is asked for its free pages once the process has
+# grown by 64 MiB.
 KEPT_BYTES_MAX = 80 << 20
 
 
@@ -40,7 +45,9 @@ def open_files(soft):
 
 
 def times_of_a_user(server, seconds):
-    """Writes and reads objects, with a new connection after every 15 requests. Returns the time of each request."""
+    """Writes and reads objects, with a new connection after every 15 requests. Returns the time of
+    each request.
+    """
     signer = Signer(ALT_ACCESS_KEY, ALT_SECRET_KEY)
     body, times, end = b"b" * 10_000, [], time.monotonic() + seconds
     while time.monotonic() < end:
@@ -48,7 +55,10 @@ def times_of_a_user(server, seconds):
         with Connection(server.address, USER) as connection:
             for method in ["PUT", "GET", "HEAD"] * 5:
                 target, sent = "/fast/key", body if method == "PUT" else b""
-                headers = [("Host", server.endpoint.removeprefix("http://")), ("Content-Length", str(len(sent)))]
+                headers = [
+                    ("Host", server.endpoint.removeprefix("http://")),
+                    ("Content-Length", str(len(sent))),
+                ]
                 headers = signer.headers(method, target, headers, sha256(sent))
                 connection.send(head_bytes(method, target, headers) + sent)
                 response = connection.read_response(method)

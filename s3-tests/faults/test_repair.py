@@ -1,17 +1,19 @@
-"""Repair and decommission never give up the last good copy of a block, and say which keys they wait for."""
+"""Repair and decommission never give up the last good copy of a block, and say which keys they wait
+for.
+"""
 
 import itertools
 import json
 
 import pytest
 
+from faults.test_damage import is_well
+from faults.test_disk import flip
 from harness.admin import admin, problems, run
 from harness.clients import body_of, client_of, pattern
 from harness.cluster import Cluster
 from harness.server import SMALL_SIZES
 from harness.waiting import wait_until
-from faults.test_damage import is_well
-from faults.test_disk import flip
 
 BODIES = {key: pattern(100_000, seed=seed) for seed, key in enumerate(["x", "other", "third"])}
 DEADLINE_S = 120
@@ -21,7 +23,9 @@ EXTENT_HEADER_BYTES, EXTENT_BYTES = 64, 102_400
 
 @pytest.fixture
 def make_cluster(tmp_path):
-    """Starts a cluster whose keys share a sealed container. Returns it and the datanodes of that container, by id."""
+    """Starts a cluster whose keys share a sealed container. Returns it and the datanodes of that
+    container, by id.
+    """
     made = []
 
     def make(datanodes):
@@ -43,7 +47,10 @@ def make_cluster(tmp_path):
             return is_on_three
 
         wait_until("a container on three datanodes", store, DEADLINE_S)
-        wait_until("its seal", lambda: all(replica["is_sealed"] for replica in block_of(cluster)["replicas"]))
+        wait_until(
+            "its seal",
+            lambda: all(replica["is_sealed"] for replica in block_of(cluster)["replicas"]),
+        )
         wait_until("a healthy cluster", lambda: is_well(cluster), DEADLINE_S)
         return cluster, valid_nodes(cluster)
 
@@ -63,8 +70,12 @@ def valid_nodes(cluster):
 
 
 def place_of(cluster, node, key):
-    """Returns the file of the key's container on a node, and where the whole body is in it, or -1."""
-    (path,) = (cluster.data / node.name).rglob(f"{block_of(cluster, key)['container']:016x}.container")
+    """Returns the file of the key's container on a node, and where the whole body is in it, or
+    -1.
+    """
+    (path,) = (cluster.data / node.name).rglob(
+        f"{block_of(cluster, key)['container']:016x}.container"
+    )
     return path, path.read_bytes().rfind(BODIES[key])
 
 
@@ -82,7 +93,8 @@ def lose_block(cluster, node, key):
 
 
 def damage_until_noticed(cluster, nodes, key, elsewhere=None, others=2):
-    """Damages `key` on one node and the key `elsewhere` on `others` more, and reads `key`. Returns that node.
+    """Damages `key` on one node and the key `elsewhere` on `others` more, and reads `key`. Returns
+    that node.
 
     Each node is tried in turn, because a reader meets only the replica that it asks first.
     """
@@ -90,7 +102,11 @@ def damage_until_noticed(cluster, nodes, key, elsewhere=None, others=2):
 
     def try_next():
         node = next(turns)
-        places = [place_of(cluster, other, elsewhere) for other in nodes if elsewhere and other is not node][:others]
+        places = [
+            place_of(cluster, other, elsewhere)
+            for other in nodes
+            if elsewhere and other is not node
+        ][:others]
         places.append(place_of(cluster, node, key))
         for place in places:
             flip(*place)
@@ -106,7 +122,9 @@ def damage_until_noticed(cluster, nodes, key, elsewhere=None, others=2):
 
 def is_whole_three_times(cluster):
     nodes = valid_nodes(cluster)
-    return len(nodes) == 3 and all(place_of(cluster, node, key)[1] >= 0 for node in nodes for key in BODIES)
+    return len(nodes) == 3 and all(
+        place_of(cluster, node, key)[1] >= 0 for node in nodes for key in BODIES
+    )
 
 
 def check_all_keys(cluster):
@@ -194,7 +212,11 @@ def test_three_replicas_are_refused_on_one_datanode(make_server):
     server = make_server().start()
     s3 = client_of(server)
     s3.create_bucket(Bucket="box")
-    for words in ("om set-replication three", "om set-replication three --bucket box", "container raise"):
+    for words in (
+        "om set-replication three",
+        "om set-replication three --bucket box",
+        "container raise",
+    ):
         done = run(server, *words.split())
         assert done.returncode == 3 and "need three datanodes" in done.stderr, words
     s3.put_object(Bucket="box", Key="x", Body=b"still written")

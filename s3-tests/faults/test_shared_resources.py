@@ -1,4 +1,6 @@
-"""Nobody can use up what all users share (docs/design/0021-shared-resources.md). The limits have their defaults."""
+"""Nobody can use up what all users share (docs/design/0021-shared-resources.md). The limits have
+their defaults.
+"""
 
 import contextlib
 import hashlib
@@ -15,7 +17,13 @@ from harness import attacks
 from harness.attacks import Attacks
 from harness.clients import client_of, pattern
 from harness.raw import Connection, Raw, head_bytes
-from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY, ROOT_ACCESS_KEY, ROOT_SECRET_KEY, is_cluster
+from harness.server import (
+    ALT_ACCESS_KEY,
+    ALT_SECRET_KEY,
+    ROOT_ACCESS_KEY,
+    ROOT_SECRET_KEY,
+    is_cluster,
+)
 from harness.sigv4 import Signer, sha256
 from harness.waiting import wait_until
 
@@ -54,7 +62,9 @@ def peak_mib(server):
 
 
 def use_as_another_user(server, connection=None):
-    """Writes, reads and lists small objects without retries, by default on a new connection. Returns the times."""
+    """Writes, reads and lists small objects without retries, by default on a new connection.
+    Returns the times.
+    """
     if connection is None:
         with Connection(server.address) as connection:
             return use_as_another_user(server, connection)
@@ -62,9 +72,16 @@ def use_as_another_user(server, connection=None):
     connection.socket.settimeout(WAIT_S)
     raw, signer, times = Raw(server.address), Signer(ALT_ACCESS_KEY, ALT_SECRET_KEY), []
     for body in [pattern(4000), pattern(100_000)]:
-        for method, target, sent in [("PUT", "/other/key", body), ("GET", "/other", b""), ("GET", "/other/key", b"")]:
+        for method, target, sent in [
+            ("PUT", "/other/key", body),
+            ("GET", "/other", b""),
+            ("GET", "/other/key", b""),
+        ]:
             begun = time.monotonic()
-            connection.send(head_bytes(method, target, raw.signed(method, target, body=sent, signer=signer)) + sent)
+            connection.send(
+                head_bytes(method, target, raw.signed(method, target, body=sent, signer=signer))
+                + sent
+            )
             response = connection.read_response(method)
             assert response is not None and response.status == 200, response
             times.append(time.monotonic() - begun)
@@ -89,7 +106,8 @@ def test_many_slow_readers_are_served(attacked, readers, count):
         use_as_another_user(attacked)
         events = running.events()
 
-    # On a busy machine some must ask again, because all begin at once. In the end all read at the same time.
+    # On a busy machine some must ask again, because all begin at once. In the end all read at the
+    # same time.
     print(events.pop(f"{readers}: 503", 0), "had to ask again")
     assert events == {f"{readers}: 200": count, f"{readers}: served": count}
     print(f"{peak_mib(attacked)} MiB")
@@ -133,7 +151,9 @@ def sign_in_to_console(server):
     console = json.loads((server.data / "endpoints.json").read_text())["console"]
     keys = json.dumps({"access_key": ROOT_ACCESS_KEY, "secret_key": ROOT_SECRET_KEY}).encode()
     headers = {"x-ferrozone-console": "1", "Content-Type": "application/json"}
-    urllib.request.urlopen(urllib.request.Request(f"{console}/api/session", keys, headers), timeout=WAIT_S).close()
+    urllib.request.urlopen(
+        urllib.request.Request(f"{console}/api/session", keys, headers), timeout=WAIT_S
+    ).close()
 
 
 @pytest.mark.slow
@@ -147,7 +167,9 @@ def test_all_attacks_at_once(attacked):
         sign_in_to_console(attacked)
         events = running.events()
 
-    print(f"{len(times)} requests: median {statistics.median(times):.3f} s, slowest {max(times):.3f} s")
+    print(
+        f"{len(times)} requests: median {statistics.median(times):.3f} s, slowest {max(times):.3f} s"
+    )
     print(f"peak resident memory: {peak_mib(attacked)} MiB")
     print(json.dumps(events, indent=1, sort_keys=True))
     assert peak_mib(attacked) < 512
@@ -155,7 +177,9 @@ def test_all_attacks_at_once(attacked):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("encryption", [{}, {"ServerSideEncryption": "AES256"}], ids=["plain", "encrypted"])
+@pytest.mark.parametrize(
+    "encryption", [{}, {"ServerSideEncryption": "AES256"}], ids=["plain", "encrypted"]
+)
 def test_a_download_without_memory_gets_the_right_bytes(attacked, encryption):
     s3, names = client_of(attacked), {"Bucket": "public", "Key": "parts"}
     # More blocks than a download keeps in its list when memory is scarce.
@@ -163,14 +187,19 @@ def test_a_download_without_memory_gets_the_right_bytes(attacked, encryption):
     parts = [bytes([number]) * number + filler for number in range(10)]
     names["UploadId"] = s3.create_multipart_upload(**names, **encryption)["UploadId"]
     listed = [
-        {"PartNumber": number, "ETag": s3.upload_part(**names, PartNumber=number, Body=part)["ETag"]}
+        {
+            "PartNumber": number,
+            "ETag": s3.upload_part(**names, PartNumber=number, Body=part)["ETag"],
+        }
         for number, part in enumerate(parts, 1)
     ]
     s3.complete_multipart_upload(**names, MultipartUpload={"Parts": listed})
     whole = b"".join(parts)
 
     def check(first, last, pause_s):
-        request = urllib.request.Request(f"{attacked.endpoint}/public/parts", headers={"Range": f"bytes={first}-{last}"})
+        request = urllib.request.Request(
+            f"{attacked.endpoint}/public/parts", headers={"Range": f"bytes={first}-{last}"}
+        )
         with urllib.request.urlopen(request, timeout=WAIT_S) as response:
             body = response.read(100_000)
             time.sleep(pause_s)
@@ -193,15 +222,29 @@ def test_strangers_behind_a_proxy_leave_connections_to_users(make_server):
     with contextlib.ExitStack() as stack:
         for number in range(40):
             connection = stack.enter_context(Connection(server.address, "127.0.0.2"))
-            connection.send(head_bytes("GET", "/other", [("Host", "s3"), ("X-Forwarded-For", f"192.0.2.{number}")]))
+            connection.send(
+                head_bytes(
+                    "GET", "/other", [("Host", "s3"), ("X-Forwarded-For", f"192.0.2.{number}")]
+                )
+            )
             response = connection.read_response()
-            assert response.status == 403 or (response.code == "SlowDown" and connection.is_closed_by_server())
+            assert response.status == 403 or (
+                response.code == "SlowDown" and connection.is_closed_by_server()
+            )
         use_as_another_user(server, stack.enter_context(Connection(server.address, "127.0.0.2")))
 
 
 def test_short_and_long_chunks_give_the_right_etag(raw, bucket):
     pieces = [pattern(length, length) for length in [4, 200_000, 1, 20_000, 20_000, 70_000, 3] * 3]
-    body = b"".join(b"%x%s\r\n%s\r\n" % (len(piece), b" " * 1000, piece) for piece in pieces) + b"0\r\n\r\n"
+    body = (
+        b"".join(b"%x%s\r\n%s\r\n" % (len(piece), b" " * 1000, piece) for piece in pieces)
+        + b"0\r\n\r\n"
+    )
     whole = b"".join(pieces)
-    headers = raw.signed("PUT", f"/{bucket}/key", [("Transfer-Encoding", "chunked")], whole, length=False)
-    assert raw.send("PUT", f"/{bucket}/key", headers, body).header("etag") == f'"{hashlib.md5(whole).hexdigest()}"'
+    headers = raw.signed(
+        "PUT", f"/{bucket}/key", [("Transfer-Encoding", "chunked")], whole, length=False
+    )
+    assert (
+        raw.send("PUT", f"/{bucket}/key", headers, body).header("etag")
+        == f'"{hashlib.md5(whole).hexdigest()}"'
+    )

@@ -1,1 +1,3 @@
-"""Support for the tests: server processes, raw HTTP, signatures, checksums, waiting for conditions."""
+"""Support for the tests: server processes, raw HTTP, signatures, checksums, waiting for
+conditions.
+"""

@@ -8,7 +8,10 @@ from harness.server import binary
 
 def run(server, *words):
     return subprocess.run(
-        [binary(), "admin", *server.operated_by(), *words], capture_output=True, text=True, timeout=90
+        [binary(), "admin", *server.operated_by(), *words],
+        capture_output=True,
+        text=True,
+        timeout=90,
     )
 
 

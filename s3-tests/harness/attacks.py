@@ -1,6 +1,8 @@
-"""Clients that try to use up what all users share. They run in a separate process, like those of `harness.flood`.
+"""Clients that try to use up what all users share. They run in a separate process, like those of
+`harness.flood`.
 
-An attack is a coroutine that drives one connection. When the connection ends, the attack begins again on a new one.
+An attack is a coroutine that drives one connection. When the connection ends, the attack begins
+again on a new one.
 """
 
 import asyncio
@@ -21,7 +23,8 @@ OBJECT_BYTES = 30 << 20
 # Strangers come from this many loopback addresses.
 ADDRESSES = 20
 RECONNECT_S = 3
-# A reader counts as served when it has this many seconds of its object. By then the server has had to refill the socket.
+# A reader counts as served when it has this many seconds of its object. By then the server has had
+# to refill the socket.
 SERVED_S = 40
 
 
@@ -33,8 +36,16 @@ def prepare(server):
         s3.create_bucket(Bucket=bucket)
         s3.delete_public_access_block(Bucket=bucket)
         resources = [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"]
-        statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:*", "Resource": resources, **more}
-        s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+        statement = {
+            "Effect": "Allow",
+            "Principal": "*",
+            "Action": "s3:*",
+            "Resource": resources,
+            **more,
+        }
+        s3.put_bucket_policy(
+            Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+        )
 
     s3.put_object(Bucket="public", Key="large", Body=pattern(OBJECT_BYTES))
     s3.put_object(Bucket="public", Key="medium", Body=bytes(512 << 10))
@@ -44,14 +55,20 @@ def prepare(server):
 
 
 class Attacks(Flood):
-    """Runs attacks, each on a number of connections. Entering waits until every connection has sent a request."""
+    """Runs attacks, each on a number of connections. Entering waits until every connection has sent
+    a request.
+    """
 
     MODULE = "harness.attacks"
 
     def __init__(self, server, **connections):
         console = 0
         if "console_without_bodies" in connections:
-            console = json.loads((server.data / "endpoints.json").read_text())["console"].rsplit(":", 1)[1].strip("/")
+            console = (
+                json.loads((server.data / "endpoints.json").read_text())["console"]
+                .rsplit(":", 1)[1]
+                .strip("/")
+            )
         super().__init__(server.address[1], console, json.dumps(connections))
 
     def events(self):
@@ -71,7 +88,9 @@ class Target:
 
 
 class Attacker:
-    """One connection. Its socket has no buffer in this process, so what it does not read stays with the server."""
+    """One connection. Its socket has no buffer in this process, so what it does not read stays with
+    the server.
+    """
 
     def __init__(self, target, attack, number):
         self.target, self.attack, self.number = target, attack, number
@@ -115,7 +134,9 @@ class Attacker:
         return data
 
     async def answer(self):
-        """Counts the answer's status. Returns the first bytes of its body, or None if it is a refusal."""
+        """Counts the answer's status. Returns the first bytes of its body, or None if it is a
+        refusal.
+        """
         data = b""
         while b"\r\n\r\n" not in data:
             data += await self.receive(1024)
@@ -171,14 +192,20 @@ class Attacker:
             self.count("sent")
 
     async def wildcard_policy(self):
-        body = b"<Delete>%s</Delete>" % b"".join(b"<Object><Key>%d</Key></Object>" % key for key in range(1000))
+        body = b"<Delete>%s</Delete>" % b"".join(
+            b"<Object><Key>%d</Key></Object>" % key for key in range(1000)
+        )
         headers = [("User-Agent", "a" * 8000), ("Content-Length", len(body)), md5_header(body)]
         await self.ask("POST", "/wildcards?delete", headers)
         await self.send(body)
         await self.answer()
 
     async def console_without_bodies(self):
-        headers = [("x-ferrozone-console", 1), ("Content-Type", "application/json"), ("Content-Length", 100)]
+        headers = [
+            ("x-ferrozone-console", 1),
+            ("Content-Type", "application/json"),
+            ("Content-Length", 100),
+        ]
         await self.ask("POST", "/api/session", headers, port=self.target.console_port)
         await self.answer()
 
@@ -202,7 +229,9 @@ async def main(port, console_port, connections):
     # If an attack has a bug, the group ends the process.
     async with asyncio.TaskGroup() as group:
         counts = json.loads(connections).items()
-        attackers = [Attacker(target, attack, number) for attack, count in counts for number in range(count)]
+        attackers = [
+            Attacker(target, attack, number) for attack, count in counts for number in range(count)
+        ]
         tasks = [group.create_task(attacker.run()) for attacker in attackers]
         for attacker in attackers:
             await attacker.has_asked.wait()

@@ -9,18 +9,27 @@ import pytest
 from harness.console import WAIT_S, Page
 
 
-
 @pytest.fixture
 def browser(tmp_path):
     webdriver = pytest.importorskip("selenium.webdriver")
     driver, chromium = shutil.which("chromedriver"), shutil.which("chromium")
     if driver is None or chromium is None:
-        assert "CI" not in os.environ, "chromium is missing: install the system's packages chromium and chromium-driver"
-        pytest.skip("chromium is not installed; it comes from the system's packages chromium and chromium-driver")
+        assert "CI" not in os.environ, (
+            "chromium is missing: install the system's packages chromium and chromium-driver"
+        )
+        pytest.skip(
+            "chromium is not installed; it comes from the system's packages chromium and chromium-driver"
+        )
     options = webdriver.ChromeOptions()
     options.binary_location = chromium
     # Its sandbox does not work for root, nor in most containers. It sees only pages of this test.
-    for word in ("headless", "no-sandbox", "disable-dev-shm-usage", "no-proxy-server", f"user-data-dir={tmp_path}/profile"):
+    for word in (
+        "headless",
+        "no-sandbox",
+        "disable-dev-shm-usage",
+        "no-proxy-server",
+        f"user-data-dir={tmp_path}/profile",
+    ):
         options.add_argument(f"--{word}")
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
     browser = webdriver.Chrome(options, webdriver.ChromeService(driver))

@@ -1,4 +1,6 @@
-"""Computes the checksums of S3 in base64. The table-driven ones are slow and meant for small bodies."""
+"""Computes the checksums of S3 in base64. The table-driven ones are slow and meant for small
+bodies.
+"""
 
 import base64
 import hashlib
@@ -62,7 +64,18 @@ def md5(data):
     return base64.b64encode(hashlib.md5(data).digest()).decode()
 
 
-ALGORITHMS = ["CRC32", "CRC32C", "CRC64NVME", "SHA1", "SHA256", "SHA512", "MD5", "XXHASH64", "XXHASH3", "XXHASH128"]
+ALGORITHMS = [
+    "CRC32",
+    "CRC32C",
+    "CRC64NVME",
+    "SHA1",
+    "SHA256",
+    "SHA512",
+    "MD5",
+    "XXHASH64",
+    "XXHASH3",
+    "XXHASH128",
+]
 
 
 def header(algorithm):

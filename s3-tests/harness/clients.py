@@ -14,7 +14,11 @@ from harness import server as servers
 
 
 def client_of(
-    server, access_key=servers.ROOT_ACCESS_KEY, secret_key=servers.ROOT_SECRET_KEY, region=servers.REGION, **config
+    server,
+    access_key=servers.ROOT_ACCESS_KEY,
+    secret_key=servers.ROOT_SECRET_KEY,
+    region=servers.REGION,
+    **config,
 ):
     """Returns a boto3 client without retries, which would hide failures."""
     config.setdefault("s3", {"addressing_style": "path"})
@@ -65,11 +69,15 @@ def put_by_copy(s3, bucket, key, body, **more):
     put(s3, bucket, "source", body)
     if "Tagging" in more:
         more["TaggingDirective"] = "REPLACE"
-    return s3.copy_object(Bucket=bucket, Key=key, CopySource={"Bucket": bucket, "Key": "source"}, **more)
+    return s3.copy_object(
+        Bucket=bucket, Key=key, CopySource={"Bucket": bucket, "Key": "source"}, **more
+    )
 
 
 def put_by_upload(s3, bucket, key, body, **more):
-    """Writes an object with a multipart upload of one part. Only conditions go to its last request."""
+    """Writes an object with a multipart upload of one part. Only conditions go to its last
+    request.
+    """
     conditions = {name: more.pop(name) for name in ("IfMatch", "IfNoneMatch") if name in more}
     upload = s3.create_multipart_upload(Bucket=bucket, Key=key, **more)["UploadId"]
     where = dict(Bucket=bucket, Key=key, UploadId=upload)
@@ -88,8 +96,15 @@ def set_versioning(s3, bucket, status):
 def open_to_all(s3, bucket):
     """Lets everybody read the objects, but not list them."""
     s3.delete_public_access_block(Bucket=bucket)
-    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/*"}
-    s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+    statement = {
+        "Effect": "Allow",
+        "Principal": "*",
+        "Action": "s3:GetObject",
+        "Resource": f"arn:aws:s3:::{bucket}/*",
+    }
+    s3.put_bucket_policy(
+        Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+    )
 
 
 def keys_of(s3, bucket, **arguments):

@@ -1,10 +1,12 @@
-"""A cluster of three meta nodes, three datanodes and two gateways on loopback, used like a single server.
+"""A cluster of three meta nodes, three datanodes and two gateways on loopback, used like a single
+server.
 
     OUT = ferrozone cluster init --hosts ... --datanodes ... --gateways ...      one directory per node
     every process:  ferrozone server DIRECTORY/data/NODE --config OUT/NODE/node.toml
 
-`start` starts all processes, `kill` kills all of them at once, and `stop` stops gateways first and meta nodes last.
-A test uses one gateway. Parallel workers use different ones. The tests themselves are the same as for one process.
+`start` starts all processes, `kill` kills all of them at once, and `stop` stops gateways first and
+meta nodes last. A test uses one gateway. Parallel workers use different ones. The tests themselves
+are the same as for one process.
 """
 
 import itertools
@@ -28,42 +30,113 @@ START_DEADLINE_S = 60
 ONE_PROCESS_ONLY = [
     ("test_console", "starts what it needs; the tests' clusters have no console.address"),
     ("test_clock.py", "gives the one server a wrong clock; several voters compare their clocks"),
-    ("test_quotas.py", "sets quotas with `ferrozone sh`, which finds the one server by its data directory"),
-    ("test_credentials.py", "starts one server, because each process counts wrong signatures for itself"),
-    ("test_crash.py", "a failpoint aborts the process that comes to it; crashes in clusters are the simulator's"),
-    ("test_damage.py", "damages the one copy there is; a cluster repairs such damage from the others"),
-    ("test_repair.py", "starts the clusters that it needs, and single servers for what they must refuse"),
+    (
+        "test_quotas.py",
+        "sets quotas with `ferrozone sh`, which finds the one server by its data directory",
+    ),
+    (
+        "test_credentials.py",
+        "starts one server, because each process counts wrong signatures for itself",
+    ),
+    (
+        "test_crash.py",
+        "a failpoint aborts the process that comes to it; crashes in clusters are the simulator's",
+    ),
+    (
+        "test_damage.py",
+        "damages the one copy there is; a cluster repairs such damage from the others",
+    ),
+    (
+        "test_repair.py",
+        "starts the clusters that it needs, and single servers for what they must refuse",
+    ),
     ("test_damaged_pages.py", "damages the databases of the one server there is"),
-    ("test_disk.py", "fills or damages the one disk there is; a cluster serves on, as `cargo xtask chaos` shows"),
-    ("test_damaged_log.py", "damages the log of a group with one voter; with more, the node is replaced"),
-    ("test_flood.py", "floods the one process whose connections, disks and logs share its open files"),
+    (
+        "test_disk.py",
+        "fills or damages the one disk there is; a cluster serves on, as `cargo xtask chaos` shows",
+    ),
+    (
+        "test_damaged_log.py",
+        "damages the log of a group with one voter; with more, the node is replaced",
+    ),
+    (
+        "test_flood.py",
+        "floods the one process whose connections, disks and logs share its open files",
+    ),
     ("test_foreign_data.py", "prepares the data directory of the one server there is"),
-    ("::test_all_attacks_at_once", "also attacks the console, which the tests' clusters do not have"),
-    ("::test_strangers_hold_little_memory", "takes minutes, and a gateway has the same budgets in a cluster"),
-    ("::test_nobody_gets_all_connections", "a gateway counts its connections in the same way in a cluster"),
+    (
+        "::test_all_attacks_at_once",
+        "also attacks the console, which the tests' clusters do not have",
+    ),
+    (
+        "::test_strangers_hold_little_memory",
+        "takes minutes, and a gateway has the same budgets in a cluster",
+    ),
+    (
+        "::test_nobody_gets_all_connections",
+        "a gateway counts its connections in the same way in a cluster",
+    ),
     ("test_https.py", "gives the one server certificates of its own and changes them"),
-    ("::test_credentials_are_generated_told_once_and_kept", "`cluster init` draws a cluster's credentials"),
+    (
+        "::test_credentials_are_generated_told_once_and_kept",
+        "`cluster init` draws a cluster's credentials",
+    ),
     ("::test_other_users_read_nothing", "the harness makes the directory above those of the nodes"),
-    ("::test_shutdown_finishes_what_runs", "sends SIGTERM to the process that serves and looks at its exit code"),
-    ("::test_another_cluster_key_loses_nothing", "takes the key file of the one server away; nodes of a cluster need the same"),
-    ("::test_a_log_that_cannot_be_written_stops_nothing", "takes the log away from the one server there is"),
+    (
+        "::test_shutdown_finishes_what_runs",
+        "sends SIGTERM to the process that serves and looks at its exit code",
+    ),
+    (
+        "::test_another_cluster_key_loses_nothing",
+        "takes the key file of the one server away; nodes of a cluster need the same",
+    ),
+    (
+        "::test_a_log_that_cannot_be_written_stops_nothing",
+        "takes the log away from the one server there is",
+    ),
     ("::test_a_missing_directory_is_not_begun_anew", "takes the one server's directories away"),
-    ("::test_a_data_directory_is_not_begun_anew_beside_its_metadata", "takes the one server's directories away"),
-    ("::test_an_unknown_key_names_the_nearest", "starts `ferrozone server` without a cluster's files"),
+    (
+        "::test_a_data_directory_is_not_begun_anew_beside_its_metadata",
+        "takes the one server's directories away",
+    ),
+    (
+        "::test_an_unknown_key_names_the_nearest",
+        "starts `ferrozone server` without a cluster's files",
+    ),
     ("::test_a_wrong_value_is_refused", "starts `ferrozone server` without a cluster's files"),
-    ("::test_a_lock_that_ended_in_a_jump_of_the_clock", "changes the clock file of the one OM; several voters compare their clocks"),
-    ("::test_a_bucket_link_is_judged", "makes links with `ferrozone sh`, which finds the one server by its data directory"),
-    ("::test_a_move_loses_nothing", "makes a link with `ferrozone sh`, which finds the one server by its data directory"),
-    ("::test_two_servers_on_one_directory_are_refused", "starts a second server on the data of the first"),
-    ("::test_a_directory_that_cannot_be_made_is_refused", "starts `ferrozone server` without a cluster's files"),
+    (
+        "::test_a_lock_that_ended_in_a_jump_of_the_clock",
+        "changes the clock file of the one OM; several voters compare their clocks",
+    ),
+    (
+        "::test_a_bucket_link_is_judged",
+        "makes links with `ferrozone sh`, which finds the one server by its data directory",
+    ),
+    (
+        "::test_a_move_loses_nothing",
+        "makes a link with `ferrozone sh`, which finds the one server by its data directory",
+    ),
+    (
+        "::test_two_servers_on_one_directory_are_refused",
+        "starts a second server on the data of the first",
+    ),
+    (
+        "::test_a_directory_that_cannot_be_made_is_refused",
+        "starts `ferrozone server` without a cluster's files",
+    ),
 ]
 
-# Warnings expected in addition to those of a single server, because nodes that start together wait for one another.
+# Warnings expected in addition to those of a single server, because nodes that start together wait
+# for one another.
 EXPECTED_WARNINGS = [
     (r"waiting for the ozone manager", "a node that starts before there is a leader says so"),
     (r"peers::lane: a member takes no messages", "meta nodes start and stop one after another"),
-    (r"raft: stepped down to follower since quorum is not active", "the last meta node to stop stands alone"),
+    (
+        r"raft: stepped down to follower since quorum is not active",
+        "the last meta node to stop stands alone",
+    ),
 ]
+
 
 def reason_for_one_process(test):
     """Returns why a test needs a single server process, or None if it does not."""
@@ -75,7 +148,9 @@ class Node:
 
     def __init__(self, role, first_port):
         self.role = role
-        self.s3, self.admin, self.internal = (f"127.0.0.1:{first_port + offset}" for offset in range(3))
+        self.s3, self.admin, self.internal = (
+            f"127.0.0.1:{first_port + offset}" for offset in range(3)
+        )
         self.name = f"127.0.0.1-{first_port + 2}"
         self.process = None
 
@@ -91,7 +166,9 @@ class Node:
 
 
 class Cluster(Server):
-    """A cluster that can be started, stopped or killed, and started again on the same directories."""
+    """A cluster that can be started, stopped or killed, and started again on the same
+    directories.
+    """
 
     def __init__(self, directory, config=None, environment=None, roles=None):
         self.directory = pathlib.Path(directory)
@@ -116,14 +193,25 @@ class Cluster(Server):
         return [node for node in self.nodes if node.role == role]
 
     def console(self):
-        """Returns the URL of a gateway's web console. Needs a `console.address` in the configuration."""
-        return json.loads((self.data / self.of_role("gateway")[0].name / "endpoints.json").read_text())["console"]
+        """Returns the URL of a gateway's web console. Needs a `console.address` in the
+        configuration.
+        """
+        return json.loads(
+            (self.data / self.of_role("gateway")[0].name / "endpoints.json").read_text()
+        )["console"]
 
     def init(self):
         def listed(role):
             return ",".join(node.internal for node in self.of_role(role))
 
-        words = ["--hosts", listed("meta"), "--datanodes", listed("datanode"), "--gateways", listed("gateway")]
+        words = [
+            "--hosts",
+            listed("meta"),
+            "--datanodes",
+            listed("datanode"),
+            "--gateways",
+            listed("gateway"),
+        ]
         made = subprocess.run(
             [binary(), "cluster", "init", *words, "--out", str(self.directory / "cluster")],
             capture_output=True,
@@ -139,13 +227,23 @@ class Cluster(Server):
         return ["--config", str(self.config_file(self.nodes[0]))]
 
     def configure(self, config):
-        """Passes the keys of sections as environment variables and writes the rest into the nodes' files."""
+        """Passes the keys of sections as environment variables and writes the rest into the nodes'
+        files.
+        """
         for section, keys in config.items():
             if isinstance(keys, dict):
                 for key, value in keys.items():
-                    self.environment[f"FERROZONE_{section}__{key}".upper()] = to_toml({"v": value})[4:].strip()
+                    self.environment[f"FERROZONE_{section}__{key}".upper()] = to_toml({"v": value})[
+                        4:
+                    ].strip()
         above = to_toml({name: value for name, value in config.items() if is_plain(value)})
-        below = to_toml({name: value for name, value in config.items() if isinstance(value, list) and not is_plain(value)})
+        below = to_toml(
+            {
+                name: value
+                for name, value in config.items()
+                if isinstance(value, list) and not is_plain(value)
+            }
+        )
         for node in self.nodes:
             file = self.config_file(node)
             # The gateways create users and buckets.
@@ -160,7 +258,11 @@ class Cluster(Server):
 
     def launch_node(self, node, environment=None):
         """Starts a node's process without waiting."""
-        inherited = {k: v for k, v in os.environ.items() if not k.startswith(("FERROZONE_", "MINIO_", "AWS_"))}
+        inherited = {
+            k: v
+            for k, v in os.environ.items()
+            if not k.startswith(("FERROZONE_", "MINIO_", "AWS_"))
+        }
         data = self.data / node.name
         data.mkdir(parents=True, exist_ok=True)
         with open(self.log_path, "ab") as log, open(self.out_path, "ab") as out:
@@ -196,14 +298,18 @@ class Cluster(Server):
             node.process.wait(30)
 
     def stop(self):
-        """Stops the nodes like an operator, gateways first. Each process must end by itself with exit code 0."""
+        """Stops the nodes like an operator, gateways first. Each process must end by itself with
+        exit code 0.
+        """
         for _, nodes in itertools.groupby(reversed(self.nodes), key=lambda node: node.role):
             nodes = list(nodes)
             for node in nodes:
                 node.process.send_signal(signal.SIGTERM)
             for node in nodes:
                 code = node.process.wait(40)
-                assert code == 0, f"{node.name} ({node.role}) ended with {code} after SIGTERM:\n{self.log()[-3000:]}"
+                assert code == 0, (
+                    f"{node.name} ({node.role}) ended with {code} after SIGTERM:\n{self.log()[-3000:]}"
+                )
 
     def end(self):
         """Kills all processes that still run."""

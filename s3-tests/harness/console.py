@@ -43,7 +43,10 @@ def sign_in(address, access_key=ROOT_ACCESS_KEY, secret_key=ROOT_SECRET_KEY, **o
 def session_of(answer):
     """Returns the headers for requests in the session that this answer began."""
     assert answer.status == 204, answer
-    return [("Cookie", answer.header("set-cookie").split(";")[0]), (TOKEN_HEADER, answer.header(TOKEN_HEADER))]
+    return [
+        ("Cookie", answer.header("set-cookie").split(";")[0]),
+        (TOKEN_HEADER, answer.header(TOKEN_HEADER)),
+    ]
 
 
 class Page:
@@ -63,7 +66,9 @@ class Page:
         self.browser.execute_async_script(OPEN, f"{self.url}/#/{address}")
 
     def wait(self, what, ask):
-        """Asks until the answer is true. Meanwhile the page may replace, hide or cover the elements that `ask` uses."""
+        """Asks until the answer is true. Meanwhile the page may replace, hide or cover the elements
+        that `ask` uses.
+        """
         from selenium.common import exceptions
 
         def attempt():
@@ -107,8 +112,16 @@ class Page:
         self.wait(selector, is_clicked)
 
     def token(self):
-        return self.browser.execute_script("return localStorage.getItem(`ferrozone-token ${location.pathname}`)")
+        return self.browser.execute_script(
+            "return localStorage.getItem(`ferrozone-token ${location.pathname}`)"
+        )
 
     def errors(self):
-        """Returns what the browser complained of, such as something that the page's policy forbids."""
-        return [entry["message"] for entry in self.browser.get_log("browser") if "Content Security" in entry["message"]]
+        """Returns what the browser complained of, such as something that the page's policy
+        forbids.
+        """
+        return [
+            entry["message"]
+            for entry in self.browser.get_log("browser")
+            if "Content Security" in entry["message"]
+        ]

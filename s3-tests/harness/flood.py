@@ -1,11 +1,11 @@
 """Opens many connections at once, in a separate process so that the test itself is not slowed down.
 
-`python -m harness.flood` prints `ready` when all are open. It stops when its standard input ends and prints the result.
+`python -m harness.flood` prints `ready` when all are open. It stops when its standard input ends
+and prints the result.
 """
 
 import json
 import selectors
-import socket
 import subprocess
 import sys
 import time
@@ -23,7 +23,9 @@ class Flood:
 
     def __init__(self, *words):
         command = [sys.executable, "-m", self.MODULE, *map(str, words)]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.process = subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        )
 
     def __enter__(self):
         assert self.process.stdout.readline() == "ready\n", "the flood did not begin"
@@ -47,7 +49,9 @@ def turns():
 
 
 def strangers(address, source, count, head):
-    """Opens connections that never finish a request's head, and reopens some of those that the server closes."""
+    """Opens connections that never finish a request's head, and reopens some of those that the
+    server closes.
+    """
     unfinished = b"GET / HTTP/1.1\r\nHost: s3\r\nx-filler: ".ljust(head, b"x")
 
     def opened():
@@ -77,7 +81,9 @@ def strangers(address, source, count, head):
 
 
 def uploads(address, source, count, length, rate, bucket):
-    """Uploads objects at `rate` bytes per second each, sends the rest at the end, and returns the statuses."""
+    """Uploads objects at `rate` bytes per second each, sends the rest at the end, and returns the
+    statuses.
+    """
     made = []
     for number in range(count):
         target = f"/{bucket}/slow-{number}"

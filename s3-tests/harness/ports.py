@@ -6,7 +6,8 @@ import re
 import socket
 import tempfile
 
-# Below the range for outgoing connections, so that a server's ports are still free when it starts again.
+# Below the range for outgoing connections, so that a server's ports are still free when it starts
+# again.
 PORTS = range(20_000, 32_000)
 # Ports that a server needs at most.
 GROUP = 3
@@ -18,8 +19,11 @@ def worker_number():
 
 # A port is not given twice, because the server that has it may not be running at the moment.
 CANDIDATES = iter(PORTS[:: GROUP + 1])
-# For the same reason a process locks one byte of this file for each of its groups of ports, until it ends.
-LOCKS = os.open(f"{tempfile.gettempdir()}/ferrozone-test-ports-{os.getuid()}", os.O_CREAT | os.O_WRONLY, 0o600)
+# For the same reason a process locks one byte of this file for each of its groups of ports, until
+# it ends.
+LOCKS = os.open(
+    f"{tempfile.gettempdir()}/ferrozone-test-ports-{os.getuid()}", os.O_CREAT | os.O_WRONLY, 0o600
+)
 
 
 def free_ports(count):

@@ -1,4 +1,6 @@
-"""HTTP over a plain socket, to send requests that no library would send and to see the exact bytes of the answers."""
+"""HTTP over a plain socket, to send requests that no library would send and to see the exact bytes
+of the answers.
+"""
 
 import re
 import socket
@@ -39,7 +41,9 @@ class Connection:
     """A connection for one or more exchanges."""
 
     def __init__(self, address, source=""):
-        self.socket = socket.create_connection(address, timeout=TIMEOUT_S, source_address=(source, 0))
+        self.socket = socket.create_connection(
+            address, timeout=TIMEOUT_S, source_address=(source, 0)
+        )
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.buffer = b""
 
@@ -73,7 +77,9 @@ class Connection:
         return True
 
     def read_head(self):
-        """Reads the next status and headers, even of an interim answer. None if the server closed the connection."""
+        """Reads the next status and headers, even of an interim answer. None if the server closed
+        the connection.
+        """
         while b"\r\n\r\n" not in self.buffer:
             if not self._more():
                 return None
@@ -108,7 +114,9 @@ class Connection:
     def _read_exactly(self, length):
         while len(self.buffer) < length:
             if not self._more():
-                raise ConnectionError(f"the body broke off after {len(self.buffer)} of {length} bytes")
+                raise ConnectionError(
+                    f"the body broke off after {len(self.buffer)} of {length} bytes"
+                )
         body, self.buffer = self.buffer[:length], self.buffer[length:]
         return body
 
@@ -133,7 +141,9 @@ def head_bytes(method, target, headers):
 
 
 def exchange(address, data, method="GET"):
-    """Sends bytes on a new connection. Returns the answer, or None if the server closed without one."""
+    """Sends bytes on a new connection. Returns the answer, or None if the server closed without
+    one.
+    """
     with Connection(address) as connection:
         try:
             connection.send(data)
@@ -152,8 +162,20 @@ class Raw:
     def host(self):
         return f"{self.address[0]}:{self.address[1]}"
 
-    def signed(self, method, target, headers=(), body=b"", payload_hash=None, signer=None, length=True, host=None):
-        """Returns the headers of a signed request with `body`. Content-Length is added unless `length` is false."""
+    def signed(
+        self,
+        method,
+        target,
+        headers=(),
+        body=b"",
+        payload_hash=None,
+        signer=None,
+        length=True,
+        host=None,
+    ):
+        """Returns the headers of a signed request with `body`. Content-Length is added unless
+        `length` is false.
+        """
         signer = signer or Signer()
         headers = [("Host", host or self.host), *headers]
         if length:

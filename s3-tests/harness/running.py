@@ -4,9 +4,15 @@ import subprocess
 
 
 def run(environment, *words, expect=0, **more):
-    """Runs a program and returns its standard output. Fails with both outputs if the exit code is not as expected."""
-    outcome = subprocess.run(words, env=environment, capture_output=True, text=True, timeout=150, **more)
-    assert outcome.returncode == expect, f"{words}: {outcome.returncode}\n{outcome.stdout}\n{outcome.stderr}"
+    """Runs a program and returns its standard output. Fails with both outputs if the exit code is
+    not as expected.
+    """
+    outcome = subprocess.run(
+        words, env=environment, capture_output=True, text=True, timeout=150, **more
+    )
+    assert outcome.returncode == expect, (
+        f"{words}: {outcome.returncode}\n{outcome.stdout}\n{outcome.stderr}"
+    )
     return outcome.stdout
 
 
@@ -20,4 +26,8 @@ def tree(directory, files):
 
 
 def read_tree(directory):
-    return {str(path.relative_to(directory)): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+    return {
+        str(path.relative_to(directory)): path.read_bytes()
+        for path in directory.rglob("*")
+        if path.is_file()
+    }

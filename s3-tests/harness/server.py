@@ -1,6 +1,7 @@
 """A server process on free ports with a new directory, and checks of its log.
 
-With `FERROZONE_TRANSPORT=cluster` the same tests run against a cluster of processes instead: see `harness.cluster`.
+With `FERROZONE_TRANSPORT=cluster` the same tests run against a cluster of processes instead: see
+`harness.cluster`.
 """
 
 import json
@@ -23,7 +24,8 @@ ALT_ID = "alt-user-id"
 REGION = "us-east-1"
 DOMAIN = "s3.test"
 
-# Small sizes, so that a few MiB of data already fill several containers and log segments and make files grow.
+# Small sizes, so that a few MiB of data already fill several containers and log segments and make
+# files grow.
 SMALL_SIZES = {
     "om": {
         "log_segment": "64KiB",
@@ -46,7 +48,9 @@ def is_cluster():
 
 
 def make(directory, config=None, environment=None):
-    """Makes the server under test: one process, or a cluster that is started, stopped and killed in the same way."""
+    """Makes the server under test: one process, or a cluster that is started, stopped and killed in
+    the same way.
+    """
     if is_cluster():
         from harness.cluster import Cluster
 
@@ -61,7 +65,9 @@ def binary():
 
 
 def to_toml(config):
-    """Writes TOML. Supports only what the configuration needs: tables of plain values and lists of tables."""
+    """Writes TOML. Supports only what the configuration needs: tables of plain values and lists of
+    tables.
+    """
     lines = [f"{name} = {json.dumps(value)}" for name, value in config.items() if is_plain(value)]
     for name, value in config.items():
         if isinstance(value, dict):
@@ -75,7 +81,9 @@ def to_toml(config):
 
 
 def is_plain(value):
-    return not isinstance(value, dict) and not (isinstance(value, list) and value and isinstance(value[0], dict))
+    return not isinstance(value, dict) and not (
+        isinstance(value, list) and value and isinstance(value[0], dict)
+    )
 
 
 def default_config():
@@ -100,14 +108,18 @@ def default_config():
 
 
 def merged(config, over):
-    result = {name: dict(value) if isinstance(value, dict) else value for name, value in config.items()}
+    result = {
+        name: dict(value) if isinstance(value, dict) else value for name, value in config.items()
+    }
     for name, value in over.items():
         result[name] = {**result.get(name, {}), **value} if isinstance(value, dict) else value
     return result
 
 
 class Server:
-    """A server process that can be started, stopped or killed, and started again on the same directory."""
+    """A server process that can be started, stopped or killed, and started again on the same
+    directory.
+    """
 
     def __init__(self, directory, config=None, environment=None):
         self.directory = pathlib.Path(directory)
@@ -117,7 +129,10 @@ class Server:
         self.out_path = self.directory / "server.out"
         self.config_path = self.directory / "config.toml"
         self.config_path.write_text(to_toml(merged(default_config(), config or {})))
-        self.environment = {"FERROZONE_ROOT_USER": ROOT_ACCESS_KEY, "FERROZONE_ROOT_PASSWORD": ROOT_SECRET_KEY}
+        self.environment = {
+            "FERROZONE_ROOT_USER": ROOT_ACCESS_KEY,
+            "FERROZONE_ROOT_PASSWORD": ROOT_SECRET_KEY,
+        }
         self.environment.update(environment or {})
         self.process = None
         self.endpoint = None
@@ -126,7 +141,11 @@ class Server:
     def launch(self, environment=None):
         """Starts the process without waiting."""
         (self.data / "endpoints.json").unlink(missing_ok=True)
-        inherited = {k: v for k, v in os.environ.items() if not k.startswith(("FERROZONE_", "MINIO_", "AWS_"))}
+        inherited = {
+            k: v
+            for k, v in os.environ.items()
+            if not k.startswith(("FERROZONE_", "MINIO_", "AWS_"))
+        }
         with open(self.log_path, "ab") as log, open(self.out_path, "ab") as out:
             self.process = subprocess.Popen(
                 [binary(), "server", str(self.data), "--config", str(self.config_path)]
@@ -182,7 +201,9 @@ class Server:
     def stop(self):
         """Stops the process like an operator. It must end by itself with exit code 0."""
         self.process.send_signal(signal.SIGTERM)
-        assert self.process.wait(40) == 0, f"ended with {self.process.returncode} after SIGTERM:\n{self.log()[-3000:]}"
+        assert self.process.wait(40) == 0, (
+            f"ended with {self.process.returncode} after SIGTERM:\n{self.log()[-3000:]}"
+        )
 
     def end(self):
         """Kills the process if it still runs."""
@@ -196,16 +217,21 @@ class Server:
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
     def check_log(self, expected=()):
-        """Checks for unexpected WARN and ERROR lines and panics, and for secrets in the log and on standard output."""
+        """Checks for unexpected WARN and ERROR lines and panics, and for secrets in the log and on
+        standard output.
+        """
         log = strip_colours(self.log())
         for secret in (ROOT_SECRET_KEY, ALT_SECRET_KEY):
             assert secret not in log, "a secret key stands in the log"
-            assert secret not in self.out_path.read_text(errors="replace"), "a given secret is printed"
+            assert secret not in self.out_path.read_text(errors="replace"), (
+                "a given secret is printed"
+            )
         patterns = [pattern for pattern, _ in self.expected_warnings()] + list(expected)
         odd = [
             line
             for line in log.splitlines()
-            if re.search(r"\b(WARN|ERROR)\b|panicked at", line) and not any(re.search(p, line) for p in patterns)
+            if re.search(r"\b(WARN|ERROR)\b|panicked at", line)
+            and not any(re.search(p, line) for p in patterns)
         ]
         assert not odd, "unexpected lines in the log:\n" + "\n".join(odd[:20])
 

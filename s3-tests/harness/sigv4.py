@@ -1,6 +1,8 @@
-"""Signature Version 4 and the aws-chunked framings, written out so that a test can damage each step.
+"""Signature Version 4 and the aws-chunked framings, written out so that a test can damage each
+step.
 
-Paths and queries are taken raw, as they will stand in the request line: never decoded, encoded or normalised.
+Paths and queries are taken raw, as they will stand in the request line: never decoded, encoded or
+normalised.
 """
 
 import datetime
@@ -32,7 +34,12 @@ class Signer:
     """Signs as one user for one moment, region and service; every part can be chosen."""
 
     def __init__(
-        self, access_key=ROOT_ACCESS_KEY, secret_key=ROOT_SECRET_KEY, when=None, region=REGION, service="s3"
+        self,
+        access_key=ROOT_ACCESS_KEY,
+        secret_key=ROOT_SECRET_KEY,
+        when=None,
+        region=REGION,
+        service="s3",
     ):
         self.access_key, self.secret_key = access_key, secret_key
         self.when = when or now()
@@ -64,19 +71,33 @@ class Signer:
             [method, path, canonical_query, "".join(lines), ";".join(signed_names), payload_hash]
         )
         text = "\n".join(
-            ["AWS4-HMAC-SHA256", amz_date(self.when), self.scope, sha256(canonical.encode("utf-8", "surrogateescape"))]
+            [
+                "AWS4-HMAC-SHA256",
+                amz_date(self.when),
+                self.scope,
+                sha256(canonical.encode("utf-8", "surrogateescape")),
+            ]
         )
         return self.sign_text(text)
 
     def headers(self, method, target, headers, payload_hash, unsigned=()):
-        """`headers` with date, payload hash and Authorization; all but those in `unsigned` are signed."""
+        """`headers` with date, payload hash and Authorization; all but those in `unsigned` are
+        signed.
+        """
         headers = list(headers)
         given = {name.lower() for name, _ in headers}
         if "x-amz-date" not in given:
             headers.append(("x-amz-date", amz_date(self.when)))
         if "x-amz-content-sha256" not in given and payload_hash is not None:
             headers.append(("x-amz-content-sha256", payload_hash))
-        leave_out = {"content-length", "transfer-encoding", "connection", "expect", "user-agent", *unsigned}
+        leave_out = {
+            "content-length",
+            "transfer-encoding",
+            "connection",
+            "expect",
+            "user-agent",
+            *unsigned,
+        }
         names = sorted({name.lower() for name, _ in headers} - leave_out)
         signature = self.signature(method, target, headers, names, payload_hash or UNSIGNED)
         credential = f"{self.access_key}/{self.scope}"
@@ -99,15 +120,30 @@ class Signer:
         return f"{target}&X-Amz-Signature={signature}"
 
     def chunk_signature(self, previous, data):
-        text = ["AWS4-HMAC-SHA256-PAYLOAD", amz_date(self.when), self.scope, previous, EMPTY_SHA256, sha256(data)]
+        text = [
+            "AWS4-HMAC-SHA256-PAYLOAD",
+            amz_date(self.when),
+            self.scope,
+            previous,
+            EMPTY_SHA256,
+            sha256(data),
+        ]
         return self.sign_text("\n".join(text))
 
     def trailer_signature(self, previous, trailer):
-        text = ["AWS4-HMAC-SHA256-TRAILER", amz_date(self.when), self.scope, previous, sha256(trailer)]
+        text = [
+            "AWS4-HMAC-SHA256-TRAILER",
+            amz_date(self.when),
+            self.scope,
+            previous,
+            sha256(trailer),
+        ]
         return self.sign_text("\n".join(text))
 
     def signed_chunks(self, seed, pieces, trailers=None):
-        """The framing of STREAMING-AWS4-HMAC-SHA256-PAYLOAD, and of its form with trailers when some are given."""
+        """The framing of STREAMING-AWS4-HMAC-SHA256-PAYLOAD, and of its form with trailers when
+        some are given.
+        """
         out, previous = b"", seed
         for piece in [*pieces, b""]:
             previous = self.chunk_signature(previous, piece)
@@ -116,20 +152,30 @@ class Signer:
         if trailers is not None:
             text = b"".join(f"{name}:{value}\n".encode() for name, value in trailers)
             out += text.replace(b"\n", b"\r\n")
-            out += f"x-amz-trailer-signature:{self.trailer_signature(previous, text)}\r\n\r\n".encode()
+            out += (
+                f"x-amz-trailer-signature:{self.trailer_signature(previous, text)}\r\n\r\n".encode()
+            )
         return out
 
 
 def unsigned_chunks(pieces, trailers):
     """The framing of STREAMING-UNSIGNED-PAYLOAD-TRAILER."""
     out = b"".join(f"{len(piece):x}\r\n".encode() + piece + b"\r\n" for piece in pieces)
-    return out + b"0\r\n" + b"".join(f"{name}:{value}\r\n".encode() for name, value in trailers) + b"\r\n"
+    return (
+        out
+        + b"0\r\n"
+        + b"".join(f"{name}:{value}\r\n".encode() for name, value in trailers)
+        + b"\r\n"
+    )
 
 
 def http_chunks(data, size=1000):
     """`Transfer-Encoding: chunked`, which may wrap aws-chunked."""
     pieces = [data[at : at + size] for at in range(0, len(data), size)]
-    return b"".join(f"{len(piece):x}\r\n".encode() + piece + b"\r\n" for piece in pieces) + b"0\r\n\r\n"
+    return (
+        b"".join(f"{len(piece):x}\r\n".encode() + piece + b"\r\n" for piece in pieces)
+        + b"0\r\n\r\n"
+    )
 
 
 def seed_of(headers):

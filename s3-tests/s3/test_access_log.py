@@ -18,7 +18,11 @@ def test_each_request_is_a_line_without_secrets(make_server, tmp_path):
     assert refusal(s3.get_object, Bucket="box", Key="none") == (404, "NoSuchKey")
 
     def lines():
-        return [json.loads(line) for file in directory.iterdir() for line in file.read_text().splitlines()]
+        return [
+            json.loads(line)
+            for file in directory.iterdir()
+            for line in file.read_text().splitlines()
+        ]
 
     wait_until("the line of the last request", lambda: lines() and lines()[-1]["status"] == 404)
     put = next(line for line in lines() if line["operation"] == "PutObject")
@@ -26,7 +30,9 @@ def test_each_request_is_a_line_without_secrets(make_server, tmp_path):
     assert [put[name] for name in told] == ["box", "a\nb", 200, 5, ROOT_ACCESS_KEY, "127.0.0.1"]
     server.stop()
     text = "".join(file.read_text() for file in directory.iterdir())
-    assert "private" not in text and "Signature" not in text and url.split("Signature=")[1] not in text
+    assert (
+        "private" not in text and "Signature" not in text and url.split("Signature=")[1] not in text
+    )
     assert directory.stat().st_mode & 0o077 == 0, "keys may say much about their users"
 
 
@@ -43,4 +49,7 @@ def test_nobody_hides_a_write_by_not_waiting_for_the_answer(make_server, tmp_pat
         return keys_of(s3, "box") == []
 
     wait_until("the object is gone", is_gone)
-    wait_until("its line", lambda: any('"DeleteObject"' in file.read_text() for file in directory.iterdir()))
+    wait_until(
+        "its line",
+        lambda: any('"DeleteObject"' in file.read_text() for file in directory.iterdir()),
+    )

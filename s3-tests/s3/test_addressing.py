@@ -10,7 +10,9 @@ from harness.raw import exchange, head_bytes
 from harness.server import DOMAIN
 
 
-@pytest.mark.parametrize("domain", [DOMAIN, f"{DOMAIN}:9999", "localhost", "LOCALHOST", "s3.localhost"])
+@pytest.mark.parametrize(
+    "domain", [DOMAIN, f"{DOMAIN}:9999", "localhost", "LOCALHOST", "s3.localhost"]
+)
 def test_the_host_names_the_bucket(raw, s3, bucket, domain):
     host = f"{bucket}.{domain}"
     put = raw.request("PUT", "/a/k", [], b"hello", host=host)
@@ -60,7 +62,10 @@ def test_a_virtual_host_under_localhost_never_reaches_another_bucket(raw, s3, bu
     s3.create_bucket(Bucket=other)
     assert raw.request("PUT", "/k", [], b"hello", host=f"{bucket}.s3.localhost").status == 200
     assert body_of(s3, bucket, "k") == b"hello"
-    assert raw.request("DELETE", f"/{other}", host=f"{bucket}.storage.localhost").code == "NoSuchBucket"
+    assert (
+        raw.request("DELETE", f"/{other}", host=f"{bucket}.storage.localhost").code
+        == "NoSuchBucket"
+    )
 
 
 def test_a_missing_or_double_host_is_refused(raw, bucket):
@@ -110,6 +115,10 @@ def test_health_checks_of_minio_work_unless_a_bucket_has_their_name(server, s3, 
 def test_reads_ignore_a_cache_buster(raw, s3, bucket, buster):
     s3.put_object(Bucket=bucket, Key="pic.jpg", Body=b"picture")
     target = f"/{bucket}/pic.jpg?{buster}"
-    assert [raw.request(method, target).status for method in ("PUT", "DELETE", "HEAD")] == [501, 501, 200]
+    assert [raw.request(method, target).status for method in ("PUT", "DELETE", "HEAD")] == [
+        501,
+        501,
+        200,
+    ]
     assert raw.request("GET", target).body == b"picture"
     assert raw.request("GET", f"{target}&torrent").status == 501

@@ -1,11 +1,13 @@
-"""Sends each row of the table. The answer must be allowed, nothing may be stored, and the server must keep running."""
+"""Sends each row of the table. The answer must be allowed, nothing may be stored, and the server
+must keep running.
+"""
 
 import pytest
 
-from s3.bad_input import CLOSED, ROWS, Target
 from harness.clients import keys_of
 from harness.raw import Connection, head_bytes
 from harness.waiting import wait_until
+from s3.bad_input import CLOSED, ROWS, Target
 
 
 def answer_to(address, data, half_close):
@@ -41,7 +43,9 @@ def test_bad_input(server, raw, s3, bucket, row):
 
 @pytest.mark.slow
 def test_half_a_head_is_not_waited_for_forever(server, s3):
-    """Clients that never finish a request's head ("slow loris") are cut off, and others are served meanwhile."""
+    """Clients that never finish a request's head ("slow loris") are cut off, and others are served
+    meanwhile.
+    """
     slow = [Connection(server.address) for _ in range(50)]
     try:
         for connection in slow:

@@ -34,7 +34,9 @@ def allow(s3, target, resource="log/*", principal="logging.s3.amazonaws.com", co
         "Resource": f"arn:aws:s3:::{target}/{resource}",
         "Condition": condition or {},
     }
-    s3.put_bucket_policy(Bucket=target, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+    s3.put_bucket_policy(
+        Bucket=target, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+    )
 
 
 def turn_on(s3, source, target, **more):
@@ -83,19 +85,44 @@ def test_requests_are_logged_in_the_format_of_aws(s3, alt, logged, target):
 
     (put,) = logged_lines(s3, target, "REST.PUT.OBJECT")
     owner = s3.list_buckets()["Owner"]["ID"]
-    told = ("owner", "bucket", "address", "requester", "key", "status", "error", "size", "signature", "authentication")
+    told = (
+        "owner",
+        "bucket",
+        "address",
+        "requester",
+        "key",
+        "status",
+        "error",
+        "size",
+        "signature",
+        "authentication",
+    )
     expected = [owner, logged, "127.0.0.1", owner, "a%20b", "200", "-", "5", "SigV4", "AuthHeader"]
     assert [put[name] for name in told] == expected
     assert put["uri"].startswith(f'"PUT /{logged}/a%20b') and put["uri"].endswith(' HTTP/1.1"')
     assert re.fullmatch(r"\[\d\d/[A-Z][a-z]{2}/\d{4}:\d\d:\d\d:\d\d \+0000\]", put["time"])
-    got, denied = sorted(logged_lines(s3, target, "REST.GET.OBJECT", 2), key=lambda line: line["status"])
+    got, denied = sorted(
+        logged_lines(s3, target, "REST.GET.OBJECT", 2), key=lambda line: line["status"]
+    )
     assert [got[name] for name in ("status", "sent", "size")] == ["206", "2", "5"]
-    assert (denied["status"], denied["error"], denied["requester"] != owner) == ("403", "AccessDenied", True)
+    assert (denied["status"], denied["error"], denied["requester"] != owner) == (
+        "403",
+        "AccessDenied",
+        True,
+    )
     (copied,) = logged_lines(s3, target, "REST.COPY.OBJECT")
     (source,) = logged_lines(s3, target, "REST.COPY.OBJECT_GET")
-    assert (copied["key"], source["key"], source["id"], source["uri"]) == ("copy", "a%20b", copied["id"], "-")
+    assert (copied["key"], source["key"], source["id"], source["uri"]) == (
+        "copy",
+        "a%20b",
+        copied["id"],
+        "-",
+    )
     deleted = logged_lines(s3, target, "BATCH.DELETE.OBJECT", 2)
-    assert sorted((line["key"], line["status"]) for line in deleted) == [("copy", "204"), ("none", "204")]
+    assert sorted((line["key"], line["status"]) for line in deleted) == [
+        ("copy", "204"),
+        ("none", "204"),
+    ]
     assert len(logged_lines(s3, target, "REST.POST.MULTI_OBJECT_DELETE")) == 1
     for key in keys_of(s3, target):
         assert re.fullmatch(r"log/\d{4}(-\d\d){5}-[0-9A-F]{16}", key)
@@ -107,7 +134,9 @@ def test_nobody_can_forge_a_line_or_find_a_secret(s3, raw, logged, target):
     s3.put_object(Bucket=logged, Key=key, Body=b"1")
     url = s3.generate_presigned_url("get_object", Params={"Bucket": logged, "Key": key})
     path = "/" + url.split("/", 3)[3]
-    hostile = b'GET %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: a" 200 "\\\xff\t- -\r\nReferer: %s\r\n\r\n'
+    hostile = (
+        b'GET %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: a" 200 "\\\xff\t- -\r\nReferer: %s\r\n\r\n'
+    )
     exchange(raw.address, hostile % (path.encode(), raw.host.encode(), url.encode()), "GET")
     quoted = head_bytes("GET", f'/{logged}/"quoted"', [("Host", raw.host)])
     exchange(raw.address, quoted, "GET")
@@ -141,9 +170,14 @@ def test_a_client_that_does_not_wait_for_the_answer_is_logged(s3, raw, logged, t
     patience_s = itertools.count(0, 0.003)
 
     def are_gone():
-        for request in (("DELETE", f"/{logged}/first"), ("POST", f"/{logged}?delete", digest, body)):
+        for request in (
+            ("DELETE", f"/{logged}/first"),
+            ("POST", f"/{logged}?delete", digest, body),
+        ):
             with Connection(raw.address) as connection:
-                connection.send(head_bytes(*request[:2], raw.signed(*request)) + b"".join(request[3:]))
+                connection.send(
+                    head_bytes(*request[:2], raw.signed(*request)) + b"".join(request[3:])
+                )
                 time.sleep(next(patience_s))
         return keys_of(s3, logged) == []
 
@@ -155,7 +189,9 @@ def test_a_client_that_does_not_wait_for_the_answer_is_logged(s3, raw, logged, t
 def delete_many(raw, bucket, key="", version="", host=None):
     """Sends a DeleteObjects with 1,000 keys."""
     version = version and f"<VersionId>{version}</VersionId>"
-    objects = "".join(f"<Object><Key>{number:03}{key}</Key>{version}</Object>" for number in range(1000))
+    objects = "".join(
+        f"<Object><Key>{number:03}{key}</Key>{version}</Object>" for number in range(1000)
+    )
     body = f"<Delete><Quiet>true</Quiet>{objects}</Delete>".encode()
     digest = [("Content-MD5", base64.b64encode(hashlib.md5(body).digest()).decode())]
     assert raw.request("POST", f"/{bucket}?delete", digest, body, host=host).status == 200
@@ -179,7 +215,9 @@ def test_deletions_at_the_same_time_hide_no_line(make_server):
     turn_on(s3, "source", "target")
 
     with concurrent.futures.ThreadPoolExecutor(5) as pool:
-        list(pool.map(lambda _: delete_many(Raw(server.address), "source", key="ä" * 510), range(5)))
+        list(
+            pool.map(lambda _: delete_many(Raw(server.address), "source", key="ä" * 510), range(5))
+        )
     assert len(logged_lines(s3, "target", "BATCH.DELETE.OBJECT", 5000)) == 5000
 
 
@@ -196,7 +234,10 @@ def test_only_a_target_that_takes_logs_is_accepted(s3, alt, bucket, target):
     user = s3.list_buckets()["Owner"]["ID"]
     grant = {"Grantee": {"Type": "CanonicalUser", "ID": user}, "Permission": "READ"}
     assert refused(TargetGrants=[grant]) == (400, "AccessControlListNotSupported")
-    assert refused(TargetObjectKeyFormat={"PartitionedPrefix": {"PartitionDateSource": "x"}}) == (400, "MalformedXML")
+    assert refused(TargetObjectKeyFormat={"PartitionedPrefix": {"PartitionDateSource": "x"}}) == (
+        400,
+        "MalformedXML",
+    )
     rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"}}
     s3.put_bucket_encryption(Bucket=target, ServerSideEncryptionConfiguration={"Rules": [rule]})
     assert refused() == unfit
@@ -205,22 +246,33 @@ def test_only_a_target_that_takes_logs_is_accepted(s3, alt, bucket, target):
     by_day = {"PartitionedPrefix": {"PartitionDateSource": "EventTime"}}
     turn_on(s3, bucket, target, TargetObjectKeyFormat=by_day)
     enabled = s3.get_bucket_logging(Bucket=bucket)["LoggingEnabled"]
-    assert enabled == {"TargetBucket": target, "TargetPrefix": "log/", "TargetObjectKeyFormat": by_day}
+    assert enabled == {
+        "TargetBucket": target,
+        "TargetPrefix": "log/",
+        "TargetObjectKeyFormat": by_day,
+    }
     s3.head_bucket(Bucket=bucket)
     logged_lines(s3, target, "REST.HEAD.BUCKET")
-    folder = rf"log/{user}/us-east-1/{bucket}/(\d{{4}})/(\d\d)/(\d\d)/\1-\2-\3-00-00-00-[0-9A-F]{{16}}"
+    folder = (
+        rf"log/{user}/us-east-1/{bucket}/(\d{{4}})/(\d\d)/(\d\d)/\1-\2-\3-00-00-00-[0-9A-F]{{16}}"
+    )
     assert all(re.fullmatch(folder, key) for key in keys_of(s3, target))
 
 
 def test_only_buckets_that_the_policy_names_are_logged(s3, target):
-    """LocalStack recorded that AWS accepts a target without any permission: test_put_bucket_logging."""
+    """LocalStack recorded that AWS accepts a target without any permission:
+    test_put_bucket_logging.
+    """
     user = s3.list_buckets()["Owner"]["ID"]
     named, unnamed = fresh_name(), fresh_name()
     for bucket in (unnamed, named):
         s3.create_bucket(Bucket=bucket)
     allow(s3, target, principal="cloudtrail.amazonaws.com")
     turn_on(s3, unnamed, target)
-    condition = {"ArnLike": {"aws:SourceArn": f"arn:aws:s3:::{named}"}, "StringEquals": {"aws:SourceAccount": user}}
+    condition = {
+        "ArnLike": {"aws:SourceArn": f"arn:aws:s3:::{named}"},
+        "StringEquals": {"aws:SourceAccount": user},
+    }
     allow(s3, target, condition=condition)
     turn_on(s3, named, target)
     for _ in range(2):
@@ -248,7 +300,8 @@ def test_logs_end_when_the_owner_or_the_policy_says_so(s3, logged, target):
     logged_lines(s3, target, "REST.HEAD.BUCKET")
     allow(s3, target, "other/*")
     s3.get_bucket_location(Bucket=logged)
-    # Lines are refused in their order. A later one that arrives shows that the earlier one will not.
+    # Lines are refused in their order. A later one that arrives shows that the earlier one will
+    # not.
     other = fresh_name()
     s3.create_bucket(Bucket=other)
     allow(s3, other)
@@ -286,7 +339,11 @@ def test_slow_uploads_of_a_user_do_not_hold_up_the_logs_of_others(make_server):
         client.create_bucket(Bucket=name)
     raw, path, length = Raw(server.address), "/busy-0/slow", 1 << 20
     headers = [("Host", raw.host), ("Content-Length", str(length))]
-    head = head_bytes("PUT", path, Signer(ALT_ACCESS_KEY, ALT_SECRET_KEY).headers("PUT", path, headers, sha256(b"")))
+    head = head_bytes(
+        "PUT",
+        path,
+        Signer(ALT_ACCESS_KEY, ALT_SECRET_KEY).headers("PUT", path, headers, sha256(b"")),
+    )
     with contextlib.ExitStack() as uploads:
         for _ in range(60):
             uploads.enter_context(Connection(server.address)).send(head + b"1")
@@ -306,4 +363,6 @@ def test_the_last_lines_are_written_at_shutdown(make_server):
     assert keys_of(s3, "logs") == []
     server.stop()
     s3 = client_of(server.start())
-    assert [line["key"] for line in lines(s3, "logs") if line["operation"] == "REST.PUT.OBJECT"] == ["last"]
+    assert [
+        line["key"] for line in lines(s3, "logs") if line["operation"] == "REST.PUT.OBJECT"
+    ] == ["last"]

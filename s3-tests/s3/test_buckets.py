@@ -49,7 +49,18 @@ def test_another_owners_name_is_taken(s3, alt, bucket):
 
 @pytest.mark.parametrize(
     "name",
-    ["ab", "a" * 64, "Upper", "under_score", "dot..dot", "dash-.dot", "dot.-dash", "ends-", "-starts", "10.0.0.1"],
+    [
+        "ab",
+        "a" * 64,
+        "Upper",
+        "under_score",
+        "dot..dot",
+        "dash-.dot",
+        "dot.-dash",
+        "ends-",
+        "-starts",
+        "10.0.0.1",
+    ],
 )
 def test_bad_names_are_refused(raw, name):
     answer = raw.request("PUT", f"/{name}")
@@ -61,9 +72,13 @@ def test_a_server_has_one_region(server, s3):
     s3.create_bucket(Bucket=plain)
     assert s3.get_bucket_location(Bucket=plain)["LocationConstraint"] is None
     elsewhere = {"CreateBucketConfiguration": {"LocationConstraint": "mars-north-9"}}
-    assert refusal(s3.create_bucket, Bucket=named, **elsewhere) == (400, "InvalidLocationConstraint")
+    assert refusal(s3.create_bucket, Bucket=named, **elsewhere) == (
+        400,
+        "InvalidLocationConstraint",
+    )
     assert refusal(s3.head_bucket, Bucket=named)[0] == 404
-    # A client that was told no region, or another, sends and signs that one: it means this server's.
+    # A client that was told no region, or another, sends and signs that one: it means this
+    # server's.
     client_of(server, region="mars-north-9").create_bucket(Bucket=named, **elsewhere)
     assert s3.get_bucket_location(Bucket=named)["LocationConstraint"] is None
 
@@ -129,8 +144,14 @@ def test_another_users_object_is_not_read_copied_or_deleted(s3, alt, bucket):
 
 
 def test_an_unknown_key_and_a_wrong_secret_are_told_apart_from_nothing(server):
-    assert refusal(client_of(server, access_key="UNKNOWNKEY0000000000").list_buckets) == (403, "InvalidAccessKeyId")
-    assert refusal(client_of(server, secret_key="wrong").list_buckets) == (403, "SignatureDoesNotMatch")
+    assert refusal(client_of(server, access_key="UNKNOWNKEY0000000000").list_buckets) == (
+        403,
+        "InvalidAccessKeyId",
+    )
+    assert refusal(client_of(server, secret_key="wrong").list_buckets) == (
+        403,
+        "SignatureDoesNotMatch",
+    )
 
 
 def test_acl_shows_the_owner_in_full_control(s3, alt):
@@ -148,7 +169,9 @@ def test_versions_of_an_unversioned_bucket_are_null(s3, bucket):
     s3.put_object(Bucket=bucket, Key="b", Body=b"2")
     assert "Status" not in s3.get_bucket_versioning(Bucket=bucket)
     page = s3.list_object_versions(Bucket=bucket, MaxKeys=1)
-    assert [(v["Key"], v["VersionId"], v["IsLatest"]) for v in page["Versions"]] == [("a", "null", True)]
+    assert [(v["Key"], v["VersionId"], v["IsLatest"]) for v in page["Versions"]] == [
+        ("a", "null", True)
+    ]
     assert page["IsTruncated"]
     more = s3.list_object_versions(
         Bucket=bucket, KeyMarker=page["NextKeyMarker"], VersionIdMarker=page["NextVersionIdMarker"]

@@ -1,4 +1,6 @@
-"""Server-side copies: data and metadata, copies onto the same key, conditions, keys with special characters."""
+"""Server-side copies: data and metadata, copies onto the same key, conditions, keys with special
+characters.
+"""
 
 import datetime
 
@@ -10,13 +12,17 @@ pytestmark = pytest.mark.transports
 
 
 def copy(s3, bucket, source, target, **more):
-    return s3.copy_object(Bucket=bucket, Key=target, CopySource={"Bucket": bucket, "Key": source}, **more)
+    return s3.copy_object(
+        Bucket=bucket, Key=target, CopySource={"Bucket": bucket, "Key": source}, **more
+    )
 
 
 @pytest.mark.parametrize("length", [0, 1, 100_000, 16 << 20])
 def test_a_copy_is_the_same_and_independent(s3, bucket, length):
     body = pattern(length)
-    put = s3.put_object(Bucket=bucket, Key="a", Body=body, Metadata={"m": "1"}, ContentType="text/plain")
+    put = s3.put_object(
+        Bucket=bucket, Key="a", Body=body, Metadata={"m": "1"}, ContentType="text/plain"
+    )
     result = copy(s3, bucket, "a", "b")["CopyObjectResult"]
     assert result["ETag"] == put["ETag"]
     assert result["LastModified"] == s3.head_object(Bucket=bucket, Key="b")["LastModified"]
@@ -27,8 +33,18 @@ def test_a_copy_is_the_same_and_independent(s3, bucket, length):
 
 
 def test_replace_takes_the_requests_metadata(s3, bucket):
-    s3.put_object(Bucket=bucket, Key="a", Body=b"x", Metadata={"old": "1"}, ContentType="text/plain")
-    copy(s3, bucket, "a", "b", MetadataDirective="REPLACE", Metadata={"new": "2"}, ContentType="image/png")
+    s3.put_object(
+        Bucket=bucket, Key="a", Body=b"x", Metadata={"old": "1"}, ContentType="text/plain"
+    )
+    copy(
+        s3,
+        bucket,
+        "a",
+        "b",
+        MetadataDirective="REPLACE",
+        Metadata={"new": "2"},
+        ContentType="image/png",
+    )
     head = s3.head_object(Bucket=bucket, Key="b")
     assert (head["Metadata"], head["ContentType"]) == ({"new": "2"}, "image/png")
     copy(s3, bucket, "a", "c", MetadataDirective="COPY", Metadata={"new": "2"})
@@ -43,7 +59,9 @@ def test_onto_itself_only_with_a_change(s3, bucket):
     assert (got["Body"].read(), got["Metadata"]) == (b"x", {"new": "2"})
 
 
-@pytest.mark.parametrize("key", ["a b", "a+b", "a%2Fb", "ü/日本", "?versionId=null", "/lead", "..", "a#b"])
+@pytest.mark.parametrize(
+    "key", ["a b", "a+b", "a%2Fb", "ü/日本", "?versionId=null", "/lead", "..", "a#b"]
+)
 def test_odd_source_names(s3, bucket, key):
     s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
     copy(s3, bucket, key, "target")
@@ -67,9 +85,15 @@ def test_what_cannot_be_copied(s3, raw, bucket):
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     assert refusal(copy, s3, bucket, "absent", "b") == (404, "NoSuchKey")
     missing = {"Bucket": "no-such-bucket-x", "Key": "a"}
-    assert refusal(s3.copy_object, Bucket=bucket, Key="b", CopySource=missing) == (404, "NoSuchBucket")
+    assert refusal(s3.copy_object, Bucket=bucket, Key="b", CopySource=missing) == (
+        404,
+        "NoSuchBucket",
+    )
     source = {"Bucket": bucket, "Key": "a"}
-    assert refusal(s3.copy_object, Bucket="no-such-bucket-x", Key="b", CopySource=source) == (404, "NoSuchBucket")
+    assert refusal(s3.copy_object, Bucket="no-such-bucket-x", Key="b", CopySource=source) == (
+        404,
+        "NoSuchBucket",
+    )
     for bad in ("nothing", "", "/", f"{bucket}/", f"{bucket}/%FF"):
         answer = raw.request("PUT", f"/{bucket}/b", [("x-amz-copy-source", bad)])
         assert answer.status == 400, (bad, answer)
@@ -80,7 +104,9 @@ def test_what_cannot_be_copied(s3, raw, bucket):
 def test_a_copy_has_no_body(s3, raw, bucket, target):
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     upload = s3.create_multipart_upload(Bucket=bucket, Key="b")["UploadId"]
-    answer = raw.request("PUT", f"/{bucket}/{target.format(upload)}", [("x-amz-copy-source", f"{bucket}/a")], b"body")
+    answer = raw.request(
+        "PUT", f"/{bucket}/{target.format(upload)}", [("x-amz-copy-source", f"{bucket}/a")], b"body"
+    )
     assert (answer.status, answer.code) == (400, "InvalidRequest")
     assert refusal(s3.head_object, Bucket=bucket, Key="b")[0] == 404
     assert "Parts" not in s3.list_parts(Bucket=bucket, Key="b", UploadId=upload)
@@ -97,7 +123,9 @@ def test_between_buckets(s3, bucket):
 def test_the_expected_owner_of_the_source_is_compared(s3, bucket):
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     owner = s3.list_buckets()["Owner"]["ID"]
-    part = dict(UploadId=s3.create_multipart_upload(Bucket=bucket, Key="b")["UploadId"], PartNumber=1)
+    part = dict(
+        UploadId=s3.create_multipart_upload(Bucket=bucket, Key="b")["UploadId"], PartNumber=1
+    )
     for call, more in ((s3.copy_object, {}), (s3.upload_part_copy, part)):
         words = dict(Bucket=bucket, Key="b", CopySource=f"{bucket}/a", **more)
         assert refusal(call, **words, ExpectedSourceBucketOwner="somebody") == (403, "AccessDenied")
@@ -138,7 +166,10 @@ def test_a_multipart_object_copies_whole(s3, bucket):
     bodies = [pattern(5 << 20, 1), b"tail"]
     upload = s3.create_multipart_upload(Bucket=bucket, Key="a")["UploadId"]
     where = dict(Bucket=bucket, Key="a", UploadId=upload)
-    etags = [s3.upload_part(**where, PartNumber=n + 1, Body=body)["ETag"] for n, body in enumerate(bodies)]
+    etags = [
+        s3.upload_part(**where, PartNumber=n + 1, Body=body)["ETag"]
+        for n, body in enumerate(bodies)
+    ]
     parts = [{"PartNumber": n + 1, "ETag": etag} for n, etag in enumerate(etags)]
     s3.complete_multipart_upload(**where, MultipartUpload={"Parts": parts})
     copy(s3, bucket, "a", "b")

@@ -18,7 +18,9 @@ ORIGIN = ("Origin", "https://a.app.test")
 
 
 def ask(raw, target, *headers):
-    return exchange(raw.address, head_bytes("OPTIONS", target, [("Host", raw.host), *headers]), "OPTIONS")
+    return exchange(
+        raw.address, head_bytes("OPTIONS", target, [("Host", raw.host), *headers]), "OPTIONS"
+    )
 
 
 def test_a_preflight_is_answered_by_the_rules(raw, s3, bucket):
@@ -27,7 +29,9 @@ def test_a_preflight_is_answered_by_the_rules(raw, s3, bucket):
     s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": RULES})
     assert s3.get_bucket_cors(Bucket=bucket)["CORSRules"] == RULES
     answer = ask(raw, f"/{bucket}/k", *wanted, ("Access-Control-Request-Headers", "X-Amz-Date"))
-    allowed = {name: value for name, value in answer.headers.items() if name.startswith("access-control-")}
+    allowed = {
+        name: value for name, value in answer.headers.items() if name.startswith("access-control-")
+    }
     assert (answer.status, allowed) == (
         200,
         {
@@ -39,7 +43,11 @@ def test_a_preflight_is_answered_by_the_rules(raw, s3, bucket):
             "access-control-allow-credentials": "true",
         },
     )
-    for query in ("uploads=", "partNumber=1&uploadId=u", "X-Amz-Signature=s&X-Amz-Algorithm=AWS4-HMAC-SHA256"):
+    for query in (
+        "uploads=",
+        "partNumber=1&uploadId=u",
+        "X-Amz-Signature=s&X-Amz-Algorithm=AWS4-HMAC-SHA256",
+    ):
         assert ask(raw, f"/{bucket}/k?{query}", *wanted).status == 200, query
     for refused in (
         (("Origin", "https://app.test.evil"), wanted[1]),
@@ -59,7 +67,12 @@ def test_answers_and_errors_carry_the_headers(raw, s3, bucket):
         assert answer.header("access-control-allow-origin") == ORIGIN[1], answer
         assert "Origin" in answer.header("vary")
         assert raw.request("GET", path).header("access-control-allow-origin") is None
-        assert raw.request("GET", path, [("Origin", "https://b.test")]).header("access-control-allow-origin") is None
+        assert (
+            raw.request("GET", path, [("Origin", "https://b.test")]).header(
+                "access-control-allow-origin"
+            )
+            is None
+        )
 
 
 @pytest.mark.parametrize(
@@ -77,5 +90,16 @@ def test_wrong_rules_are_refused(s3, bucket, change, code):
 
 
 def test_rules_that_would_make_each_request_costly_are_refused(s3, bucket):
-    rules = {"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"], "AllowedHeaders": ["h" * 200] * 900}]}
-    assert refusal(s3.put_bucket_cors, Bucket=bucket, CORSConfiguration=rules) == (400, "MaxMessageLengthExceeded")
+    rules = {
+        "CORSRules": [
+            {
+                "AllowedMethods": ["GET"],
+                "AllowedOrigins": ["*"],
+                "AllowedHeaders": ["h" * 200] * 900,
+            }
+        ]
+    }
+    assert refusal(s3.put_bucket_cors, Bucket=bucket, CORSConfiguration=rules) == (
+        400,
+        "MaxMessageLengthExceeded",
+    )

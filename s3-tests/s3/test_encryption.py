@@ -1,4 +1,6 @@
-"""Server-side encryption: by the client's key (SSE-C), by the cluster (SSE-S3) and by named keys (SSE-KMS), in all ways to write and read."""
+"""Server-side encryption: by the client's key (SSE-C), by the cluster (SSE-S3) and by named keys
+(SSE-KMS), in all ways to write and read.
+"""
 
 import base64
 import hashlib
@@ -10,7 +12,17 @@ import pytest
 
 from harness.admin import admin
 from harness.checksums import md5
-from harness.clients import body_of, client_of, error_of, keys_of, pattern, put, put_by_copy, put_by_upload, refusal
+from harness.clients import (
+    body_of,
+    client_of,
+    error_of,
+    keys_of,
+    pattern,
+    put,
+    put_by_copy,
+    put_by_upload,
+    refusal,
+)
 from harness.raw import Raw
 from s3.test_bucket_logs import allow, turn_on
 
@@ -22,7 +34,9 @@ MIB = 1 << 20
 
 
 def customer(letter, prefix=""):
-    """Returns the arguments with a client's own key. boto3 would add the MD5 itself, but not to all operations."""
+    """Returns the arguments with a client's own key. boto3 would add the MD5 itself, but not to all
+    operations.
+    """
     key = letter.encode() * 32
     return {
         f"{prefix}SSECustomerAlgorithm": "AES256",
@@ -69,7 +83,11 @@ def test_an_encrypted_object_reads_like_any_other(s3, bucket, mode, length):
     assert stored["ETag"] == f'"{hashlib.md5(body).hexdigest()}"'
     assert shown(stored) == expected(mode)
     head = s3.head_object(Bucket=bucket, Key="k", **read)
-    assert (head["ContentLength"], head["ETag"], shown(head)) == (length, stored["ETag"], expected(mode))
+    assert (head["ContentLength"], head["ETag"], shown(head)) == (
+        length,
+        stored["ETag"],
+        expected(mode),
+    )
     got = s3.get_object(Bucket=bucket, Key="k", **read)
     assert (got["Body"].read() == body, shown(got)) == (True, expected(mode))
     assert s3.list_objects_v2(Bucket=bucket)["Contents"][0]["Size"] == length
@@ -86,7 +104,10 @@ def test_ranges(s3, bucket, mode):
         assert got["Body"].read() == body[first : last + 1], (first, last)
         assert got["ContentRange"] == f"bytes {first}-{last}/{len(body)}"
     assert body_of(s3, bucket, "k", Range="bytes=-5", **read) == body[-5:]
-    assert refusal(s3.get_object, Bucket=bucket, Key="k", Range=f"bytes={len(body)}-", **read)[0] == 416
+    assert (
+        refusal(s3.get_object, Bucket=bucket, Key="k", Range=f"bytes={len(body)}-", **read)[0]
+        == 416
+    )
 
 
 def upload(s3, bucket, key, bodies, mode):
@@ -119,7 +140,11 @@ def test_parts_of_different_sizes(s3, bucket, mode):
         assert body_of(s3, bucket, "k", PartNumber=number, **read) == body
     borders = list(itertools.accumulate(sizes))
     for border in borders[:-1]:
-        for first, last in ((border - 1, border), (border, border + SEGMENT), (border - SEGMENT, border + 9)):
+        for first, last in (
+            (border - 1, border),
+            (border, border + SEGMENT),
+            (border - SEGMENT, border + 9),
+        ):
             last = min(last, len(whole) - 1)
             got = body_of(s3, bucket, "k", Range=f"bytes={first}-{last}", **read)
             assert got == whole[first : last + 1], (first, last)
@@ -146,7 +171,9 @@ def test_copies_between_all_modes(s3, bucket, source, target):
 
     created = s3.create_multipart_upload(Bucket=bucket, Key="copied-part", **write)
     where = dict(Bucket=bucket, Key="copied-part", UploadId=created["UploadId"], PartNumber=1)
-    span = dict(CopySource={"Bucket": bucket, "Key": "parts"}, CopySourceRange=f"bytes=9-{5 * MIB + 99}")
+    span = dict(
+        CopySource={"Bucket": bucket, "Key": "parts"}, CopySourceRange=f"bytes=9-{5 * MIB + 99}"
+    )
     part = s3.upload_part_copy(**where, **span, **open_source, **read)
     assert shown(part) == expected(target)
     parts = {"Parts": [{"PartNumber": 1, "ETag": part["CopyPartResult"]["ETag"]}]}
@@ -186,7 +213,11 @@ def test_a_wrong_key_never_yields_bytes(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"secret", **customer("a"))
     s3.put_object(Bucket=bucket, Key="plain", Body=b"open")
     attributes = {"ObjectAttributes": ["ETag"]}
-    for call, more in ((s3.get_object, {}), (s3.head_object, {}), (s3.get_object_attributes, attributes)):
+    for call, more in (
+        (s3.get_object, {}),
+        (s3.head_object, {}),
+        (s3.get_object_attributes, attributes),
+    ):
         where = dict(Bucket=bucket, Key="k", **more)
         assert refusal(call, **where)[0] == 400
         assert refusal(call, **where, **customer("b"))[0] == 403
@@ -220,11 +251,19 @@ def test_incomplete_and_conflicting_headers_are_refused(s3, raw, bucket):
         ({"": "AES256"}, "InvalidArgument"),
         ({"": "aws:kms"}, "InvalidArgument"),
     ):
-        headers = [(prefix + name, value) for name, value in {**complete, **change}.items() if value is not None]
+        headers = [
+            (prefix + name, value)
+            for name, value in {**complete, **change}.items()
+            if value is not None
+        ]
         answer = raw.request("PUT", f"/{bucket}/k", headers, b"x")
         assert (answer.status, answer.code) == (400, code), change
         assert complete["-customer-key"].encode() not in answer.body
-    for headers in ({"": "AES192"}, {"-aws-kms-key-id": "first"}, {"": "AES256", "-aws-kms-key-id": "first"}):
+    for headers in (
+        {"": "AES192"},
+        {"-aws-kms-key-id": "first"},
+        {"": "AES256", "-aws-kms-key-id": "first"},
+    ):
         headers = [(prefix + name, value) for name, value in headers.items()]
         answer = raw.request("PUT", f"/{bucket}/k", headers, b"x")
         assert (answer.status, answer.code) == (400, "InvalidArgument"), headers
@@ -236,7 +275,9 @@ def test_incomplete_and_conflicting_headers_are_refused(s3, raw, bucket):
 
 def rule(algorithm, key=None, bucket_key=False):
     default = {"SSEAlgorithm": algorithm, **({"KMSMasterKeyID": key} if key else {})}
-    return {"Rules": [{"ApplyServerSideEncryptionByDefault": default, "BucketKeyEnabled": bucket_key}]}
+    return {
+        "Rules": [{"ApplyServerSideEncryptionByDefault": default, "BucketKeyEnabled": bucket_key}]
+    }
 
 
 def test_the_buckets_default(s3, bucket):
@@ -245,7 +286,9 @@ def test_the_buckets_default(s3, bucket):
     body = pattern(100_000)
     for default, mode in ((rule("AES256"), "cluster"), (rule("aws:kms", "first", True), "named")):
         s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=default)
-        assert s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"] == default
+        assert (
+            s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"] == default
+        )
         for write in (put, put_by_copy, put_by_upload):
             assert shown(write(s3, bucket, "k", body)) == expected(mode)
             got = s3.get_object(Bucket=bucket, Key="k")
@@ -290,7 +333,9 @@ def test_without_a_name_the_clusters_key_is_used(s3, bucket):
 
 
 def forms(*secrets):
-    """Returns how secrets can stand in a file: as they are, in base64, in hex, and as Rust writes lists of bytes."""
+    """Returns how secrets can stand in a file: as they are, in base64, in hex, and as Rust writes
+    lists of bytes.
+    """
     for secret in secrets:
         # What follows the secret changes the last characters of its base64.
         yield from (secret, base64.b64encode(secret[: len(secret) // 3 * 3]))
@@ -338,21 +383,32 @@ def test_stolen_backups_and_logs_show_no_secret(make_server, tmp_path):
             s3.put_object(Bucket="shop", Key=f"object-{mode}", Body=body, **write)
             assert body_of(s3, "shop", f"object-{mode}", **read) == body
         upload(s3, "shop", f"parts-{mode}", [mark], mode)
-    in_url = urllib.parse.urlencode({"x-amz-server-side-encryption-customer-key": base64.b64encode(key)})
+    in_url = urllib.parse.urlencode(
+        {"x-amz-server-side-encryption-customer-key": base64.b64encode(key)}
+    )
     refused = raw.request("GET", f"/shop/object-customer?{in_url}").header("x-amz-request-id")
-    s3.copy_object(Bucket="shop", Key="copy", CopySource="shop/object-customer", **customer("k", "CopySource"))
+    s3.copy_object(
+        Bucket="shop", Key="copy", CopySource="shop/object-customer", **customer("k", "CopySource")
+    )
     for service in ("om", "scm"):
         admin(server, service, "backup", str(backups / service))
     server.stop()
     log = server.log()
     s3 = client_of(server.start())
-    # Each with a text that it must have, since a search in something else would find no secrets either.
+    # Each with a text that it must have, since a search in something else would find no secrets
+    # either.
     places = {
         "OM's backup": ("object-customer", (backups / "om").read_bytes()),
         "SCM's backup": ("container", (backups / "scm").read_bytes()),
         "the server's log": (refused, log.encode()),
-        "the operators' log": ("object-customer", b"".join(path.read_bytes() for path in requests.iterdir())),
-        "the bucket's log": ("object-customer", b"".join(body_of(s3, "logs", key) for key in keys_of(s3, "logs"))),
+        "the operators' log": (
+            "object-customer",
+            b"".join(path.read_bytes() for path in requests.iterdir()),
+        ),
+        "the bucket's log": (
+            "object-customer",
+            b"".join(body_of(s3, "logs", key) for key in keys_of(s3, "logs")),
+        ),
     }
     for place, (known, text) in places.items():
         assert known.encode() in text, place

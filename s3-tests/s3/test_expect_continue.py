@@ -1,4 +1,6 @@
-"""`Expect: 100-continue`: the server decides before it asks for the body, and the connection stays usable."""
+"""`Expect: 100-continue`: the server decides before it asks for the body, and the connection stays
+usable.
+"""
 
 import pytest
 
@@ -31,7 +33,14 @@ def wrong_signer():
 
 @pytest.mark.parametrize(
     ("name", "status"),
-    [("signature", 403), ("bucket", 404), ("precondition", 412), ("digest", 400), ("too large", 400), ("unbuilt", 501)],
+    [
+        ("signature", 403),
+        ("bucket", 404),
+        ("precondition", 412),
+        ("digest", 400),
+        ("too large", 400),
+        ("unbuilt", 501),
+    ],
 )
 def test_a_refusal_needs_no_body(raw, server, s3, bucket, name, status):
     s3.put_object(Bucket=bucket, Key="k", Body=b"old")
@@ -49,7 +58,9 @@ def test_a_refusal_needs_no_body(raw, server, s3, bucket, name, status):
             more = [("Content-Length", str((5 << 30) + 1)), ("Expect", "100-continue")]
             head = head_bytes("PUT", f"/{bucket}/k", [*headers, *more])
         case "unbuilt":
-            head = expecting(raw, f"/{bucket}/k", [("x-amz-server-side-encryption", "aws:kms:dsse")])
+            head = expecting(
+                raw, f"/{bucket}/k", [("x-amz-server-side-encryption", "aws:kms:dsse")]
+            )
     with Connection(server.address) as connection:
         connection.send(head)
         first, _ = connection.read_head()
@@ -71,10 +82,14 @@ def test_after_a_refusal_the_connection_works_or_closes(raw, server, s3, bucket)
 
 
 def test_an_empty_body_is_asked_for_or_the_connection_ends(raw, server, s3, bucket):
-    """After a final answer without a 100 before it, botocore misreads the next one. So the connection must end."""
+    """After a final answer without a 100 before it, botocore misreads the next one. So the
+    connection must end.
+    """
     headers = raw.signed("PUT", f"/{bucket}/empty", [], b"")
     with Connection(server.address) as connection:
-        connection.send(head_bytes("PUT", f"/{bucket}/empty", [*headers, ("Expect", "100-continue")]))
+        connection.send(
+            head_bytes("PUT", f"/{bucket}/empty", [*headers, ("Expect", "100-continue")])
+        )
         status, fields = connection.read_head()
         assert status == 100 or (status, fields.get("connection")) == (200, "close")
     s3.head_object(Bucket=bucket, Key="empty")

@@ -1,6 +1,8 @@
-"""HTTPS on the S3 port: real clients check the certificate, and a new one is used without a restart.
+"""HTTPS on the S3 port: real clients check the certificate, and a new one is used without a
+restart.
 
-`ferrozone cluster init` makes the certificate authorities. Their node certificates are for 127.0.0.1.
+`ferrozone cluster init` makes the certificate authorities. Their node certificates are for
+127.0.0.1.
 """
 
 import json
@@ -28,7 +30,9 @@ class Authority:
         words = ["cluster", "init", "--hosts", "127.0.0.1", "--tls", "true", "--out", str(out)]
         made = subprocess.run([binary(), *words], capture_output=True, text=True)
         assert made.returncode == 0, made.stderr
-        self.ca, self.certificate, self.key = (out / "127.0.0.1" / name for name in ("ca.pem", "node.pem", "node.key"))
+        self.ca, self.certificate, self.key = (
+            out / "127.0.0.1" / name for name in ("ca.pem", "node.pem", "node.key")
+        )
 
 
 @pytest.fixture
@@ -40,7 +44,9 @@ def authorities(tmp_path):
 
 @pytest.fixture
 def served(authorities, tmp_path, make_server):
-    """A server with a certificate of the first authority, and the paths of the certificate and its key."""
+    """A server with a certificate of the first authority, and the paths of the certificate and its
+    key.
+    """
     certificate, key = tmp_path / "s3.pem", tmp_path / "s3.key"
     certificate.write_bytes(authorities[0].certificate.read_bytes())
     key.touch(mode=0o600)
@@ -98,7 +104,9 @@ def test_a_client_that_calls_an_address_leaves_no_warning(served):
     """Some put the address where TLS has a host's name, and the library warns of each."""
     server, _, _ = served
     outgoing = ssl.MemoryBIO()
-    hello = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="box.local")
+    hello = ssl.create_default_context().wrap_bio(
+        ssl.MemoryBIO(), outgoing, server_hostname="box.local"
+    )
     with pytest.raises(ssl.SSLWantReadError):
         hello.do_handshake()
     host, port = server.endpoint.removeprefix("https://").rsplit(":", 1)
@@ -145,7 +153,9 @@ def test_sighup_reloads_the_certificates_of_all_ports(authorities, tmp_path, mak
     key.touch(mode=0o600)
 
     def install(new_certificate, new_key):
-        """Keeps the size and time of the files, so that the server cannot notice the change by itself."""
+        """Keeps the size and time of the files, so that the server cannot notice the change by
+        itself.
+        """
         for file, new in [(certificate, new_certificate), (key, new_key)]:
             file.write_bytes(new.read_bytes().ljust(4096, b"\n"))
             os.utime(file, (1, 1))
@@ -163,6 +173,8 @@ def test_sighup_reloads_the_certificates_of_all_ports(authorities, tmp_path, mak
 
     install(one.certificate, other.key)
     server.process.send_signal(signal.SIGHUP)
-    wait_until("a complaint for each port", lambda: server.log().count("the former stay") >= len(ports))
+    wait_until(
+        "a complaint for each port", lambda: server.log().count("the former stay") >= len(ports)
+    )
     assert all(is_trusted(port, other.ca) for port in ports)
     server.stop()

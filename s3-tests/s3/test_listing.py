@@ -12,8 +12,32 @@ pytestmark = pytest.mark.transports
 
 KEYS = sorted(
     [
-        "a", "a/", "a/b", "a/b/c", "a/b/d", "a/c", "a0", "b/", "b//x", "b/ y", "c%d", "c%d/e", "d.e.f", "d.e.g",
-        "d e", "e|f|g", "f\x01g", "f\x01h", "z/ü", "z/日本", "z/😀", "zz" * 100, "_", "~", "+", "&<>\"'",
+        "a",
+        "a/",
+        "a/b",
+        "a/b/c",
+        "a/b/d",
+        "a/c",
+        "a0",
+        "b/",
+        "b//x",
+        "b/ y",
+        "c%d",
+        "c%d/e",
+        "d.e.f",
+        "d.e.g",
+        "d e",
+        "e|f|g",
+        "f\x01g",
+        "f\x01h",
+        "z/ü",
+        "z/日本",
+        "z/😀",
+        "zz" * 100,
+        "_",
+        "~",
+        "+",
+        "&<>\"'",
     ],
     key=str.encode,
 )
@@ -54,7 +78,9 @@ def pages_v2(s3, bucket, **arguments):
     token = {}
     while True:
         page = s3.list_objects_v2(Bucket=bucket, **arguments, **token)
-        assert page["KeyCount"] == len(page.get("Contents", [])) + len(page.get("CommonPrefixes", []))
+        assert page["KeyCount"] == len(page.get("Contents", [])) + len(
+            page.get("CommonPrefixes", [])
+        )
         yield page
         if not page["IsTruncated"]:
             assert "NextContinuationToken" not in page
@@ -75,7 +101,9 @@ def pages_v1(s3, bucket, **arguments):
 
 @pytest.mark.parametrize("listing", [pages_v1, pages_v2])
 @pytest.mark.parametrize("max_keys", [1, 2, 7, 1000])
-@pytest.mark.parametrize("delimiter", ["", "/", "b", "%", " ", ".", "|", "\x01", "//", "ü", "d.e", "nowhere"])
+@pytest.mark.parametrize(
+    "delimiter", ["", "/", "b", "%", " ", ".", "|", "\x01", "//", "ü", "d.e", "nowhere"]
+)
 def test_pages_agree_with_the_model(s3, tree, listing, max_keys, delimiter):
     pages = list(listing(s3, tree, MaxKeys=max_keys, Delimiter=delimiter))
     assert all(len(entries_of(page)) <= max_keys for page in pages)
@@ -100,14 +128,18 @@ def test_prefixes_agree_with_the_model(s3, tree, listing, prefix, delimiter):
 )
 def test_start_after_and_marker_need_not_exist(s3, tree, after, delimiter):
     wanted = model(KEYS, delimiter=delimiter, after=after)
-    assert entries_of(s3.list_objects_v2(Bucket=tree, StartAfter=after, Delimiter=delimiter)) == wanted
+    assert (
+        entries_of(s3.list_objects_v2(Bucket=tree, StartAfter=after, Delimiter=delimiter)) == wanted
+    )
     page = s3.list_objects(Bucket=tree, Marker=after, Delimiter=delimiter)
     assert page.get("Marker", "") == after
     assert entries_of(page) == wanted
 
 
 def test_a_marker_inside_a_common_prefix_passes_over_it(s3, bucket):
-    """As LocalStack recorded of Amazon. Of StartAfter nothing is known: there the prefix is listed again."""
+    """As LocalStack recorded of Amazon. Of StartAfter nothing is known: there the prefix is listed
+    again.
+    """
     for key in ("f/a/1", "f/a/2", "f/b", "f/c/1"):
         s3.put_object(Bucket=bucket, Key=key, Body=b"")
         s3.create_multipart_upload(Bucket=bucket, Key=key)
@@ -138,7 +170,13 @@ def test_random_trees_agree_with_the_model(s3):
             listing = dice.choice([pages_v1, pages_v2])
             pages = listing(s3, bucket, Prefix=prefix, Delimiter=delimiter, MaxKeys=max_keys)
             seen = [entry for page in pages for entry in entries_of(page)]
-            assert seen == model(keys, prefix, delimiter), (sorted(keys), prefix, delimiter, max_keys, listing)
+            assert seen == model(keys, prefix, delimiter), (
+                sorted(keys),
+                prefix,
+                delimiter,
+                max_keys,
+                listing,
+            )
 
 
 def test_entries_tell_size_time_etag_and_owner(s3, bucket):
@@ -163,13 +201,17 @@ def test_encoded_answers_encode_every_name(raw, s3, bucket):
     plain = raw.request("GET", f"/{bucket}?list-type=2")
     assert plain.status == 200
     assert plain.body.count(b"<Key>") == 3
-    # XML 1.0 cannot represent most control characters. As references they at least stay visible and break no line.
+    # XML 1.0 cannot represent most control characters. As references they at least stay visible and
+    # break no line.
     assert b"&#x1;" in plain.body or b"&#1;" in plain.body
     assert not re.search(rb"[\x00-\x09\x0b-\x1f]", plain.body)
 
 
 def test_zero_keys_are_none_and_the_end(s3, tree):
-    for page in (s3.list_objects(Bucket=tree, MaxKeys=0), s3.list_objects_v2(Bucket=tree, MaxKeys=0)):
+    for page in (
+        s3.list_objects(Bucket=tree, MaxKeys=0),
+        s3.list_objects_v2(Bucket=tree, MaxKeys=0),
+    ):
         assert not page["IsTruncated"] and "Contents" not in page
 
 
@@ -195,14 +237,20 @@ def test_a_forged_token_gives_no_server_error(raw, tree, token):
 
 
 def test_an_empty_parameter_is_an_absent_one(raw, tree):
-    for query in ("?delimiter=&list-type=2&prefix=", "?list-type=2", "?delimiter&list-type=2&prefix"):
+    for query in (
+        "?delimiter=&list-type=2&prefix=",
+        "?list-type=2",
+        "?delimiter&list-type=2&prefix",
+    ):
         answer = raw.request("GET", f"/{tree}{query}")
         assert answer.body.count(b"<Contents>") == len(KEYS), query
 
 
 def test_the_token_wins_over_start_after(s3, tree):
     first = s3.list_objects_v2(Bucket=tree, MaxKeys=1)
-    page = s3.list_objects_v2(Bucket=tree, StartAfter="z", ContinuationToken=first["NextContinuationToken"])
+    page = s3.list_objects_v2(
+        Bucket=tree, StartAfter="z", ContinuationToken=first["NextContinuationToken"]
+    )
     assert page["Contents"][0]["Key"] == KEYS[1]
 
 

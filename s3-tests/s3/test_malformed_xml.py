@@ -11,9 +11,19 @@ RULE = f"<Rule><Filter/>{ACTION}</Rule>"
 @pytest.mark.parametrize(
     "subresource, root, inner, words",
     [
-        ("lifecycle", "LifecycleConfiguration", f"{RULE}<Rule><ID>logs</ID>{ACTION}</Rule>", ["rule 2", "logs", "Filter"]),
+        (
+            "lifecycle",
+            "LifecycleConfiguration",
+            f"{RULE}<Rule><ID>logs</ID>{ACTION}</Rule>",
+            ["rule 2", "logs", "Filter"],
+        ),
         ("lifecycle", "LifecycleConfiguration", RULE.replace(">1<", ">one<"), ["rule 1", "Days"]),
-        ("lifecycle", "LifecycleConfiguration", f"<Rule><Filter>a/</Filter>{ACTION}</Rule>", ["rule 1", "Filter"]),
+        (
+            "lifecycle",
+            "LifecycleConfiguration",
+            f"<Rule><Filter>a/</Filter>{ACTION}</Rule>",
+            ["rule 1", "Filter"],
+        ),
         ("lifecycle", "Lifecycle", RULE, ["LifecycleConfiguration"]),
         ("cors", "CORSConfiguration", "<CORSRule><AllowedOrigins/></CORSRule>", ["AllowedOrigins"]),
         ("versioning", "VersioningConfiguration", "<Status>On</Status>", ["Status", "Suspended"]),

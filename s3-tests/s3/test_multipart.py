@@ -1,4 +1,6 @@
-"""Multipart uploads: the parts become one object, in whatever order they arrive and despite races."""
+"""Multipart uploads: the parts become one object, in whatever order they arrive and despite
+races.
+"""
 
 import concurrent.futures
 import hashlib
@@ -24,7 +26,9 @@ def upload(s3, bucket):
             self.id = s3.create_multipart_upload(**self.where)["UploadId"]
 
         def part(self, number, body):
-            etag = s3.upload_part(**self.where, UploadId=self.id, PartNumber=number, Body=body)["ETag"]
+            etag = s3.upload_part(**self.where, UploadId=self.id, PartNumber=number, Body=body)[
+                "ETag"
+            ]
             return {"PartNumber": number, "ETag": etag}
 
         def complete(self, parts, **more):
@@ -67,7 +71,9 @@ def test_ranges_cross_parts_and_parts_can_be_read(s3, bucket, upload):
     for number, body in enumerate(bodies, start=1):
         got = s3.get_object(Bucket=bucket, Key="k", PartNumber=number)
         assert (got["Body"].read(), got["PartsCount"]) == (body, 3)
-        assert s3.head_object(Bucket=bucket, Key="k", PartNumber=number)["ContentLength"] == len(body)
+        assert s3.head_object(Bucket=bucket, Key="k", PartNumber=number)["ContentLength"] == len(
+            body
+        )
     assert refusal(s3.get_object, Bucket=bucket, Key="k", PartNumber=4)[0] in (400, 416)
 
 
@@ -118,7 +124,8 @@ def test_a_completed_upload_refuses_another_list(s3, bucket, upload):
     assert refusal(upload.complete, [first, second]) == (404, "NoSuchUpload")
     assert refusal(upload.complete, [second]) == (404, "NoSuchUpload")
     assert refusal(upload.complete, [first], MpuObjectSize=PART + 6) == (404, "NoSuchUpload")
-    # A client that lost the answer gets it again even after the object was deleted, because the upload succeeded.
+    # A client that lost the answer gets it again even after the object was deleted, because the
+    # upload succeeded.
     s3.delete_object(Bucket=bucket, Key="k")
     assert upload.complete([first])["ETag"] == etag
     assert keys_of(s3, bucket) == []
@@ -171,8 +178,12 @@ def test_uploads_are_listed_by_key_then_age(s3, bucket):
             break
         marker = {"KeyMarker": page["NextKeyMarker"], "UploadIdMarker": page["NextUploadIdMarker"]}
     assert seen == expected
-    assert (page["NextKeyMarker"], page["NextUploadIdMarker"]) == expected[-1], "on the last page too"
-    assert [e["Key"] for e in s3.list_multipart_uploads(Bucket=bucket, Prefix="c")["Uploads"]] == ["c"]
+    assert (page["NextKeyMarker"], page["NextUploadIdMarker"]) == expected[-1], (
+        "on the last page too"
+    )
+    assert [e["Key"] for e in s3.list_multipart_uploads(Bucket=bucket, Prefix="c")["Uploads"]] == [
+        "c"
+    ]
 
 
 def test_uploads_fold_at_a_delimiter(s3, bucket):
@@ -185,13 +196,21 @@ def test_uploads_fold_at_a_delimiter(s3, bucket):
 
 def test_metadata_comes_from_the_start(s3, bucket):
     upload = s3.create_multipart_upload(
-        Bucket=bucket, Key="k", Metadata={"a": "b"}, ContentType="text/plain", CacheControl="no-store"
+        Bucket=bucket,
+        Key="k",
+        Metadata={"a": "b"},
+        ContentType="text/plain",
+        CacheControl="no-store",
     )["UploadId"]
     part = s3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"x")
     parts = {"Parts": [{"PartNumber": 1, "ETag": part["ETag"]}]}
     s3.complete_multipart_upload(Bucket=bucket, Key="k", UploadId=upload, MultipartUpload=parts)
     head = s3.head_object(Bucket=bucket, Key="k")
-    assert (head["Metadata"], head["ContentType"], head["CacheControl"]) == ({"a": "b"}, "text/plain", "no-store")
+    assert (head["Metadata"], head["ContentType"], head["CacheControl"]) == (
+        {"a": "b"},
+        "text/plain",
+        "no-store",
+    )
 
 
 def test_conditions_are_those_of_complete(s3, bucket, upload):
@@ -224,9 +243,13 @@ def test_complete_against_abort_has_one_winner(s3, bucket, upload):
 def test_a_part_is_copied_from_an_object(s3, bucket, upload):
     source = pattern(PART + 1000)
     s3.put_object(Bucket=bucket, Key="source %25+ü", Body=source)
-    copy = dict(**upload.where, UploadId=upload.id, CopySource={"Bucket": bucket, "Key": "source %25+ü"})
+    copy = dict(
+        **upload.where, UploadId=upload.id, CopySource={"Bucket": bucket, "Key": "source %25+ü"}
+    )
     first = s3.upload_part_copy(**copy, PartNumber=1)["CopyPartResult"]["ETag"]
-    second = s3.upload_part_copy(**copy, PartNumber=2, CopySourceRange="bytes=10-19")["CopyPartResult"]["ETag"]
+    second = s3.upload_part_copy(**copy, PartNumber=2, CopySourceRange="bytes=10-19")[
+        "CopyPartResult"
+    ]["ETag"]
     upload.complete([{"PartNumber": 1, "ETag": first}, {"PartNumber": 2, "ETag": second}])
     assert body_of(s3, bucket, "k") == source + source[10:20]
 

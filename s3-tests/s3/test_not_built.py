@@ -1,4 +1,6 @@
-"""Features that are not configured give AWS's error code. Missing ones are refused by name and store nothing."""
+"""Features that are not configured give AWS's error code. Missing ones are refused by name and
+store nothing.
+"""
 
 import pytest
 
@@ -38,7 +40,20 @@ def test_requester_pays_is_off(raw, bucket):
 @pytest.mark.parametrize(
     "name",
     [
-        *(name for name in UNSET if name not in ("policy", "tagging", "object-lock", "cors", "website", "lifecycle", "encryption")),
+        *(
+            name
+            for name in UNSET
+            if name
+            not in (
+                "policy",
+                "tagging",
+                "object-lock",
+                "cors",
+                "website",
+                "lifecycle",
+                "encryption",
+            )
+        ),
         "accelerate",
         "notification",
         "requestPayment",
@@ -73,7 +88,10 @@ def test_an_unbuilt_sub_resource_never_falls_through(raw, s3, bucket, method, qu
         # Unknown parameters of a read, such as x-id, are ignored.
         assert answer.status in (200, 501)
     else:
-        assert (answer.status, answer.code) in ((501, "NotImplemented"), (405, "MethodNotAllowed")), answer
+        assert (answer.status, answer.code) in (
+            (501, "NotImplemented"),
+            (405, "MethodNotAllowed"),
+        ), answer
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"kept"
 
 
@@ -109,13 +127,19 @@ def test_an_unknown_storage_class_is_no_unbuilt_one(raw, s3, bucket):
 def test_harmless_forms_are_accepted(raw, s3, bucket):
     for acl in ("private", "bucket-owner-read", "bucket-owner-full-control"):
         assert raw.request("PUT", f"/{bucket}/k", [("x-amz-acl", acl)], b"x").status == 200
-    assert raw.request("PUT", f"/{bucket}/k?acl=", [("x-amz-acl", "bucket-owner-full-control")]).status == 200
+    assert (
+        raw.request("PUT", f"/{bucket}/k?acl=", [("x-amz-acl", "bucket-owner-full-control")]).status
+        == 200
+    )
     headers = [("x-amz-bucket-object-lock-enabled", "false"), ("x-amz-acl", "private")]
     headers += [("x-amz-object-ownership", "BucketOwnerEnforced")]
     assert raw.request("PUT", f"/{bucket}-second", headers).status == 200
 
 
-@pytest.mark.parametrize(("method", "path"), [("POST", "/"), ("DELETE", "/"), ("PUT", "/"), ("PATCH", "/b/k"), ("OPTIONS", "/b/k")])
+@pytest.mark.parametrize(
+    ("method", "path"),
+    [("POST", "/"), ("DELETE", "/"), ("PUT", "/"), ("PATCH", "/b/k"), ("OPTIONS", "/b/k")],
+)
 def test_methods_without_an_operation(raw, method, path):
     answer = raw.request(method, path)
     assert answer.status in (400, 403, 405, 501), answer

@@ -1,4 +1,6 @@
-"""Object lock: nothing deletes a locked version. The answers are those that LocalStack recorded of Amazon."""
+"""Object lock: nothing deletes a locked version. The answers are those that LocalStack recorded of
+Amazon.
+"""
 
 import datetime
 
@@ -49,7 +51,9 @@ def lock_of(s3, bucket, key="k", **version):
 
 def test_a_retention_can_last_until_the_end_of_the_year_9999(s3, locked):
     forever = datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.timezone.utc)
-    version = put(s3, locked, "k", b"", ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=forever)["VersionId"]
+    version = put(
+        s3, locked, "k", b"", ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=forever
+    )["VersionId"]
     assert lock_of(s3, locked) == ("COMPLIANCE", forever, None)
 
     longer = {"Mode": "COMPLIANCE", "RetainUntilDate": forever.replace(microsecond=999_000)}
@@ -76,7 +80,9 @@ def test_nothing_deletes_a_locked_version(s3, locked, name):
         if bypass and name == "governance":
             continue
         assert refusal(s3.delete_object, Bucket=locked, **named, **bypass) == DENIED
-        answer = s3.delete_objects(Bucket=locked, Delete={"Objects": [named, {"Key": "other"}]}, **bypass)
+        answer = s3.delete_objects(
+            Bucket=locked, Delete={"Objects": [named, {"Key": "other"}]}, **bypass
+        )
         message = "Access Denied because object protected by object lock."
         assert answer["Errors"] == [{**named, "Code": "AccessDenied", "Message": message}]
         assert [entry["Key"] for entry in answer["Deleted"]] == ["other"]
@@ -84,7 +90,10 @@ def test_nothing_deletes_a_locked_version(s3, locked, name):
     assert refusal(s3.delete_bucket, Bucket=locked) == (409, "BucketNotEmpty")
     assert body_of(s3, locked, "k", VersionId=version) == b"kept"
     if name == "governance":
-        assert s3.delete_object(Bucket=locked, **named, BypassGovernanceRetention=True)["VersionId"] == version
+        assert (
+            s3.delete_object(Bucket=locked, **named, BypassGovernanceRetention=True)["VersionId"]
+            == version
+        )
         assert refusal(s3.head_object, Bucket=locked, **named)[0] == 404
 
 
@@ -97,7 +106,10 @@ def test_a_retention_ends_at_its_time(s3, locked):
     left = [{"Key": entry["Key"], "VersionId": entry["VersionId"]} for entry in versions]
     for version in left:
         assert refusal(s3.delete_object, Bucket=locked, **version) == DENIED
-    wait_until("the end", lambda: "Errors" not in s3.delete_objects(Bucket=locked, Delete={"Objects": left}))
+    wait_until(
+        "the end",
+        lambda: "Errors" not in s3.delete_objects(Bucket=locked, Delete={"Objects": left}),
+    )
     assert datetime.datetime.now(datetime.timezone.utc) >= until
     assert "Versions" not in s3.list_object_versions(Bucket=locked)
 
@@ -139,7 +151,9 @@ def test_who_may_change_a_retention(s3, locked, old, new, is_allowed):
         assert refusal(change, new, BypassGovernanceRetention=True) == DENIED
         new = old
     mode, until, _ = lock_of(s3, locked)
-    assert {"Mode": mode, "RetainUntilDate": until} == (retention(new) or {"Mode": None, "RetainUntilDate": None})
+    assert {"Mode": mode, "RetainUntilDate": until} == (
+        retention(new) or {"Mode": None, "RetainUntilDate": None}
+    )
     if new is not None:
         assert s3.get_object_retention(Bucket=locked, Key="k")["Retention"] == retention(new)
 
@@ -178,7 +192,10 @@ def test_a_copy_is_not_locked_like_its_source(s3, locked):
 def test_a_lock_needs_versions_and_keeps_them(s3, bucket):
     lock = {"ObjectLockEnabled": "Enabled"}
     put(s3, bucket, "k", b"before")
-    assert refusal(s3.get_object_lock_configuration, Bucket=bucket) == (404, "ObjectLockConfigurationNotFoundError")
+    assert refusal(s3.get_object_lock_configuration, Bucket=bucket) == (
+        404,
+        "ObjectLockConfigurationNotFoundError",
+    )
     assert refusal(configure, s3, bucket, lock) == (409, "InvalidBucketState")
     set_versioning(s3, bucket, "Suspended")
     assert refusal(configure, s3, bucket, lock) == (409, "InvalidBucketState")
@@ -209,7 +226,10 @@ def test_the_configuration_is_that_of_the_last_valid_request(s3, locked):
         by_default(Mode="COMPLIANCE", Years=1),
     ):
         configure(s3, locked, configuration)
-        assert s3.get_object_lock_configuration(Bucket=locked)["ObjectLockConfiguration"] == configuration
+        assert (
+            s3.get_object_lock_configuration(Bucket=locked)["ObjectLockConfiguration"]
+            == configuration
+        )
     for wrong in (
         {},
         {"ObjectLockEnabled": "Disabled"},
@@ -225,7 +245,9 @@ def test_the_configuration_is_that_of_the_last_valid_request(s3, locked):
     for period in ({"Days": 0}, {"Years": -1}):
         wrong = by_default(Mode="GOVERNANCE", **period)
         assert refusal(configure, s3, locked, wrong) == (400, "InvalidRetentionPeriod"), wrong
-    assert s3.get_object_lock_configuration(Bucket=locked)["ObjectLockConfiguration"] == configuration
+    assert (
+        s3.get_object_lock_configuration(Bucket=locked)["ObjectLockConfiguration"] == configuration
+    )
 
 
 @pytest.mark.parametrize(
@@ -277,7 +299,11 @@ def test_wrong_headers_store_nothing(raw, s3, bucket, locked):
         (locked, {"mode": "GOVERNANCE"}, (400, "InvalidArgument")),
         (locked, {"retain-until-date": date}, (400, "InvalidArgument")),
         (locked, {"mode": "BAD-VALUE", "retain-until-date": date}, (400, "InvalidArgument")),
-        (locked, {"mode": "GOVERNANCE", "retain-until-date": "2020-01-01T00:00:00Z"}, (400, "InvalidArgument")),
+        (
+            locked,
+            {"mode": "GOVERNANCE", "retain-until-date": "2020-01-01T00:00:00Z"},
+            (400, "InvalidArgument"),
+        ),
         (locked, {"mode": "GOVERNANCE", "retain-until-date": "tomorrow"}, (400, "InvalidArgument")),
         (locked, {"legal-hold": "MAYBE"}, (400, "InvalidArgument")),
         (bucket, {"mode": "GOVERNANCE", "retain-until-date": date}, (400, "InvalidRequest")),
@@ -302,12 +328,16 @@ def test_a_bypass_without_a_lock_changes_nothing(s3, bucket):
         put(s3, bucket, key, b"x")
     words = dict(Bucket=bucket, BypassGovernanceRetention=True)
     s3.delete_object(**words, Key="a")
-    assert s3.delete_objects(**words, Delete={"Objects": [{"Key": "b"}]})["Deleted"] == [{"Key": "b"}]
+    assert s3.delete_objects(**words, Delete={"Objects": [{"Key": "b"}]})["Deleted"] == [
+        {"Key": "b"}
+    ]
     assert keys_of(s3, bucket) == []
 
 
 @pytest.mark.slow
-def test_a_lock_that_ended_in_a_jump_of_the_clock_holds_until_an_operator_confirms_the_time(make_server):
+def test_a_lock_that_ended_in_a_jump_of_the_clock_holds_until_an_operator_confirms_the_time(
+    make_server,
+):
     def has_warned():
         return any("om confirm-time" in problem["action"] for problem in problems(server))
 

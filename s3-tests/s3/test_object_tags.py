@@ -1,4 +1,6 @@
-"""Tags of objects and buckets. The expected answers are those that LocalStack recorded of Amazon."""
+"""Tags of objects and buckets. The expected answers are those that LocalStack recorded of
+Amazon.
+"""
 
 import pytest
 
@@ -89,7 +91,9 @@ def test_each_version_has_its_own_tags(s3, versioned):
     assert [entry["VersionId"] for entry in versions] == [second, first], "tags make no version"
 
 
-@pytest.mark.parametrize("directive", [{}, {"TaggingDirective": "COPY"}, {"TaggingDirective": "REPLACE"}])
+@pytest.mark.parametrize(
+    "directive", [{}, {"TaggingDirective": "COPY"}, {"TaggingDirective": "REPLACE"}]
+)
 def test_a_copy_has_the_tags_of_its_source_or_new_ones(s3, versioned, directive):
     old = put(s3, versioned, "k", b"1", Tagging="key1=old")["VersionId"]
     put(s3, versioned, "k", b"2", Tagging="key1=new")

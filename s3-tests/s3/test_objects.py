@@ -83,9 +83,16 @@ def test_metadata_and_headers_are_kept(s3, bucket):
 
 
 def test_text_beyond_ascii_comes_back_by_one_rule(raw, s3, bucket):
-    """System headers as they were sent, user metadata in RFC 2047 words: what LocalStack recorded of Amazon."""
-    for text, word in (("café S3", "=?UTF-8?Q?caf=C3=A9_S3?="), ("price €", "=?UTF-8?Q?price_=E2=82=AC?=")):
-        raw.request("PUT", f"/{bucket}/k", [("Content-Disposition", text), ("x-amz-meta-a", text)], b"x")
+    """System headers as they were sent, user metadata in RFC 2047 words: what LocalStack recorded
+    of Amazon.
+    """
+    for text, word in (
+        ("café S3", "=?UTF-8?Q?caf=C3=A9_S3?="),
+        ("price €", "=?UTF-8?Q?price_=E2=82=AC?="),
+    ):
+        raw.request(
+            "PUT", f"/{bucket}/k", [("Content-Disposition", text), ("x-amz-meta-a", text)], b"x"
+        )
         head = raw.request("HEAD", f"/{bucket}/k")
         assert head.header("content-disposition").encode("latin-1").decode() == text
         assert head.header("x-amz-meta-a") == word
@@ -113,7 +120,10 @@ def test_what_is_absent_is_absent(s3, bucket):
     assert refusal(s3.head_object, Bucket=bucket, Key="no")[0] == 404
     assert refusal(s3.head_object, Bucket=bucket, Key="no/")[0] == 404
     assert refusal(s3.get_object, Bucket="no-such-bucket-x", Key="k") == (404, "NoSuchBucket")
-    assert refusal(s3.put_object, Bucket="no-such-bucket-x", Key="k", Body=b"") == (404, "NoSuchBucket")
+    assert refusal(s3.put_object, Bucket="no-such-bucket-x", Key="k", Body=b"") == (
+        404,
+        "NoSuchBucket",
+    )
     assert s3.delete_object(Bucket=bucket, Key="no")["ResponseMetadata"]["HTTPStatusCode"] == 204
     assert refusal(s3.delete_object, Bucket="no-such-bucket-x", Key="k") == (404, "NoSuchBucket")
 
@@ -130,7 +140,11 @@ def test_response_headers_can_be_overridden(s3, bucket):
         ResponseContentLanguage="fr",
         ResponseExpires="Thu, 01 Dec 1994 16:00:00 GMT",
     )
-    assert (got["ContentType"], got["CacheControl"], got["ContentDisposition"]) == ("image/png", "no-cache", "inline")
+    assert (got["ContentType"], got["CacheControl"], got["ContentDisposition"]) == (
+        "image/png",
+        "no-cache",
+        "inline",
+    )
     assert (got["ContentEncoding"], got["ContentLanguage"]) == ("aaa", "fr")
     assert got["ResponseMetadata"]["HTTPHeaders"]["expires"] == "Thu, 01 Dec 1994 16:00:00 GMT"
 
@@ -139,7 +153,9 @@ def test_many_are_deleted_at_once(s3, bucket):
     keys = [f"k{number}" for number in range(30)] + ["<&>", "a b", "ü"]
     for key in keys:
         s3.put_object(Bucket=bucket, Key=key, Body=b"")
-    answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key} for key in [*keys[2:], "absent"]]})
+    answer = s3.delete_objects(
+        Bucket=bucket, Delete={"Objects": [{"Key": key} for key in [*keys[2:], "absent"]]}
+    )
     assert sorted(entry["Key"] for entry in answer["Deleted"]) == sorted([*keys[2:], "absent"])
     assert "Errors" not in answer
     quiet = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": keys[0]}], "Quiet": True})
@@ -150,14 +166,22 @@ def test_many_are_deleted_at_once(s3, bucket):
 def test_a_thousand_and_one_are_too_many(s3, bucket):
     s3.put_object(Bucket=bucket, Key="0", Body=b"")
     thousand = [{"Key": str(number)} for number in range(1001)]
-    assert refusal(s3.delete_objects, Bucket=bucket, Delete={"Objects": thousand}) == (400, "MalformedXML")
+    assert refusal(s3.delete_objects, Bucket=bucket, Delete={"Objects": thousand}) == (
+        400,
+        "MalformedXML",
+    )
     assert keys_of(s3, bucket) == ["0"]
-    assert len(s3.delete_objects(Bucket=bucket, Delete={"Objects": thousand[:1000]})["Deleted"]) == 1000
+    assert (
+        len(s3.delete_objects(Bucket=bucket, Delete={"Objects": thousand[:1000]})["Deleted"])
+        == 1000
+    )
 
 
 def test_attributes_are_those_asked_for(s3, bucket):
     put = s3.put_object(Bucket=bucket, Key="k", Body=b"0123456789")
-    got = s3.get_object_attributes(Bucket=bucket, Key="k", ObjectAttributes=["ETag", "ObjectSize", "StorageClass"])
+    got = s3.get_object_attributes(
+        Bucket=bucket, Key="k", ObjectAttributes=["ETag", "ObjectSize", "StorageClass"]
+    )
     assert got["ETag"] == put["ETag"].strip('"')
     assert (got["ObjectSize"], got["StorageClass"]) == (10, "STANDARD")
     only = s3.get_object_attributes(Bucket=bucket, Key="k", ObjectAttributes=["ObjectSize"])
@@ -165,7 +189,13 @@ def test_attributes_are_those_asked_for(s3, bucket):
 
 
 def test_storage_class_is_kept(s3, bucket):
-    for name in ("REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER_IR"):
+    for name in (
+        "REDUCED_REDUNDANCY",
+        "STANDARD_IA",
+        "ONEZONE_IA",
+        "INTELLIGENT_TIERING",
+        "GLACIER_IR",
+    ):
         s3.put_object(Bucket=bucket, Key="k", Body=b"x", StorageClass=name)
         assert s3.head_object(Bucket=bucket, Key="k")["StorageClass"] == name
         assert s3.list_objects_v2(Bucket=bucket)["Contents"][0]["StorageClass"] == name

@@ -1,4 +1,6 @@
-"""Framing and signing of bodies. Each mode must store the data without the framing, and damage must store nothing."""
+"""Framing and signing of bodies. Each mode must store the data without the framing, and damage must
+store nothing.
+"""
 
 import pytest
 
@@ -59,7 +61,9 @@ def test_plain_bodies(raw, s3, bucket, payload_hash):
 
 def test_a_plain_body_may_come_chunked(raw, s3, bucket):
     headers = raw.signed("PUT", f"/{bucket}/k", [], payload_hash=UNSIGNED, length=False)
-    answer = raw.send("PUT", f"/{bucket}/k", [*headers, ("Transfer-Encoding", "chunked")], http_chunks(BODY))
+    answer = raw.send(
+        "PUT", f"/{bucket}/k", [*headers, ("Transfer-Encoding", "chunked")], http_chunks(BODY)
+    )
     assert answer.status == 200
     assert body_of(s3, bucket, "k") == BODY
 
@@ -78,7 +82,9 @@ def test_signed_chunks_with_a_trailer(raw, s3, bucket, algorithm, chunked):
     data = BODY[:3000]
     value = checksum(algorithm, data)
     upload = Streamed(raw, f"/{bucket}/k", STREAMING_TRAILER, data, header(algorithm), chunked)
-    body = upload.signer.signed_chunks(seed_of(upload.headers), [data], [(header(algorithm), value)])
+    body = upload.signer.signed_chunks(
+        seed_of(upload.headers), [data], [(header(algorithm), value)]
+    )
     answer = upload.send(body)
     assert answer.status == 200, answer
     head = s3.head_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED")
@@ -91,7 +97,9 @@ def test_signed_chunks_with_a_trailer(raw, s3, bucket, algorithm, chunked):
 def test_unsigned_chunks_with_a_trailer(raw, s3, bucket, algorithm, chunked):
     data = BODY[:3000]
     value = checksum(algorithm, data)
-    upload = Streamed(raw, f"/{bucket}/k", STREAMING_UNSIGNED_TRAILER, data, header(algorithm), chunked)
+    upload = Streamed(
+        raw, f"/{bucket}/k", STREAMING_UNSIGNED_TRAILER, data, header(algorithm), chunked
+    )
     answer = upload.send(unsigned_chunks([data[:1000], data[1000:]], [(header(algorithm), value)]))
     assert answer.status == 200, answer
     assert answer.header(header(algorithm)) == value
@@ -106,11 +114,20 @@ def test_an_empty_body_in_chunks(raw, s3, bucket):
 
 @pytest.mark.parametrize(
     ("sent", "kept"),
-    [("aws-chunked", None), ("aws-chunked,gzip", "gzip"), ("gzip, aws-chunked", "gzip"), ("gzip,br,aws-chunked", "gzip,br")],
+    [
+        ("aws-chunked", None),
+        ("aws-chunked,gzip", "gzip"),
+        ("gzip, aws-chunked", "gzip"),
+        ("gzip,br,aws-chunked", "gzip,br"),
+    ],
 )
 def test_stored_encoding_loses_aws_chunked(raw, s3, bucket, sent, kept):
     signer = Signer()
-    headers = [("Host", raw.host), ("Content-Encoding", sent), ("x-amz-decoded-content-length", "5")]
+    headers = [
+        ("Host", raw.host),
+        ("Content-Encoding", sent),
+        ("x-amz-decoded-content-length", "5"),
+    ]
     headers = signer.headers("PUT", f"/{bucket}/k", headers, STREAMING)
     body = signer.signed_chunks(seed_of(headers), [b"hello"])
     answer = raw.send("PUT", f"/{bucket}/k", [*headers, ("Content-Length", str(len(body)))], body)
@@ -128,7 +145,11 @@ def damaged(body, what):
             at = body.index(b"chunk-signature=") + 20
             return body[:at] + (b"0" if body[at : at + 1] != b"0" else b"1") + body[at + 1 :]
         case "chunks swapped":
-            first, second, rest = body.split(b"\r\n", 4)[:2], body.split(b"\r\n", 4)[2:4], body.split(b"\r\n", 4)[4]
+            first, second, rest = (
+                body.split(b"\r\n", 4)[:2],
+                body.split(b"\r\n", 4)[2:4],
+                body.split(b"\r\n", 4)[4],
+            )
             return b"\r\n".join([*second, *first, rest])
         case "no last chunk":
             return body[: body.rindex(b"0;chunk-signature=")]
@@ -153,8 +174,17 @@ def damaged(body, what):
 
 
 DAMAGES = [
-    "data changed", "signature changed", "chunks swapped", "no last chunk", "size is no number", "size overflows",
-    "size with 0x", "size negative", "line without end", "no line break after data", "no signature",
+    "data changed",
+    "signature changed",
+    "chunks swapped",
+    "no last chunk",
+    "size is no number",
+    "size overflows",
+    "size with 0x",
+    "size negative",
+    "line without end",
+    "no line break after data",
+    "no signature",
     "not chunked at all",
 ]
 
@@ -167,8 +197,13 @@ def test_damaged_chunks_store_nothing(raw, s3, bucket, nothing_stored, what, chu
     answer = upload.send(body)
     assert answer is not None and answer.status in (400, 403), answer
     assert answer.code in (
-        "SignatureDoesNotMatch", "IncompleteBody", "InvalidChunkSizeError", "InvalidRequest", "XAmzContentSHA256Mismatch",
-        "MalformedTrailerError", "InvalidArgument",
+        "SignatureDoesNotMatch",
+        "IncompleteBody",
+        "InvalidChunkSizeError",
+        "InvalidRequest",
+        "XAmzContentSHA256Mismatch",
+        "MalformedTrailerError",
+        "InvalidArgument",
     ), answer
 
 
@@ -192,8 +227,14 @@ def trailer_upload(raw, bucket, mode, announced="x-amz-checksum-crc32"):
     ("trailers", "codes"),
     [
         ([("x-amz-checksum-crc32", checksum("CRC32", b"other"))], {"BadDigest"}),
-        ([("x-amz-checksum-crc32", "AA")], {"InvalidRequest", "InvalidDigest", "MalformedTrailerError", "BadDigest"}),
-        ([("x-amz-checksum-sha1", checksum("SHA1", b"hello"))], {"MalformedTrailerError", "InvalidRequest"}),
+        (
+            [("x-amz-checksum-crc32", "AA")],
+            {"InvalidRequest", "InvalidDigest", "MalformedTrailerError", "BadDigest"},
+        ),
+        (
+            [("x-amz-checksum-sha1", checksum("SHA1", b"hello"))],
+            {"MalformedTrailerError", "InvalidRequest"},
+        ),
         ([], {"MalformedTrailerError", "InvalidRequest", "IncompleteBody"}),
     ],
     ids=["wrong value", "malformed value", "undeclared name", "missing"],
@@ -218,17 +259,26 @@ def test_a_changed_trailer_breaks_its_signature(raw, s3, bucket, nothing_stored)
     assert (answer.status, answer.code) == (403, "SignatureDoesNotMatch")
 
 
-@pytest.mark.parametrize("mode", ["STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD", "STREAMING-UNKNOWN", "STREAMING-UNSIGNED-PAYLOAD"])
+@pytest.mark.parametrize(
+    "mode",
+    ["STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD", "STREAMING-UNKNOWN", "STREAMING-UNSIGNED-PAYLOAD"],
+)
 def test_a_mode_that_cannot_be_decoded_is_never_stored(raw, s3, bucket, nothing_stored, mode):
     upload = Streamed(raw, f"/{bucket}/k", mode, b"hello")
     answer = upload.send(b"5\r\nhello\r\n0\r\n\r\n")
-    assert (answer.status, answer.code) in ((501, "NotImplemented"), (400, "InvalidArgument")), answer
+    assert (answer.status, answer.code) in ((501, "NotImplemented"), (400, "InvalidArgument")), (
+        answer
+    )
 
 
 @pytest.mark.parametrize("mode", [STREAMING, STREAMING_TRAILER, STREAMING_UNSIGNED_TRAILER])
 def test_a_wrong_signature_is_seen_before_the_body_mode(raw, s3, bucket, nothing_stored, mode):
     signer = Signer(secret_key="wrong")
-    headers = [("Host", raw.host), ("Content-Encoding", "aws-chunked"), ("x-amz-decoded-content-length", "5")]
+    headers = [
+        ("Host", raw.host),
+        ("Content-Encoding", "aws-chunked"),
+        ("x-amz-decoded-content-length", "5"),
+    ]
     headers.append(("x-amz-trailer", "x-amz-checksum-crc32"))
     headers = signer.headers("PUT", f"/{bucket}/k", headers, mode)
     body = unsigned_chunks([b"hello"], [("x-amz-checksum-crc32", checksum("CRC32", b"hello"))])

@@ -15,20 +15,32 @@ BOUNDARY = "----x"
 
 
 def form(fields, file=b"hello", file_name="a.txt", more=b""):
-    parts = [f'--{BOUNDARY}\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n' for name, value in fields]
-    parts.append(f'--{BOUNDARY}\r\nContent-Disposition: form-data; name="file"; filename="{file_name}"\r\n\r\n')
+    parts = [
+        f'--{BOUNDARY}\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n'
+        for name, value in fields
+    ]
+    parts.append(
+        f'--{BOUNDARY}\r\nContent-Disposition: form-data; name="file"; filename="{file_name}"\r\n\r\n'
+    )
     return "".join(parts).encode() + file + f"\r\n--{BOUNDARY}".encode() + more + b"--\r\n"
 
 
 def post(raw, bucket, body, content_type=f"multipart/form-data; boundary={BOUNDARY}", length=None):
-    head = [("Host", raw.host), ("Content-Type", content_type), ("Content-Length", str(length or len(body)))]
+    head = [
+        ("Host", raw.host),
+        ("Content-Type", content_type),
+        ("Content-Length", str(length or len(body))),
+    ]
     return exchange(raw.address, head_bytes("POST", f"/{bucket}", head) + body, "POST")
 
 
 def signed(server, bucket, key, fields=(), conditions=(), version="s3v4"):
     client = client_of(server, signature_version=version)
     made = client.generate_presigned_post(
-        bucket, key, Fields=dict(fields), Conditions=[*({name: value} for name, value in fields), *conditions]
+        bucket,
+        key,
+        Fields=dict(fields),
+        Conditions=[*({name: value} for name, value in fields), *conditions],
     )
     return list(made["fields"].items())
 
@@ -36,11 +48,23 @@ def signed(server, bucket, key, fields=(), conditions=(), version="s3v4"):
 @pytest.mark.parametrize("version", ["s3v4", "s3"])
 def test_a_form_made_by_boto3_uploads_a_file(server, raw, s3, bucket, version):
     tagging = "<Tagging><TagSet><Tag><Key>a</Key><Value>b c</Value></Tag></TagSet></Tagging>"
-    fields = [("Content-Type", "text/plain"), ("x-amz-meta-who", "me"), ("tagging", tagging), ("acl", "private")]
+    fields = [
+        ("Content-Type", "text/plain"),
+        ("x-amz-meta-who", "me"),
+        ("tagging", tagging),
+        ("acl", "private"),
+    ]
     big = bytes(range(256)) * 4096 + b"\r\n--" + BOUNDARY[:-1].encode() + b"\r\n"
     for file in (b"", b"hello", big):
-        answer = post(raw, bucket, form(signed(server, bucket, "dir/${filename}", fields, version=version), file))
-        assert (answer.status, answer.header("location")) == (204, f"http://{raw.host}/{bucket}/dir/a.txt"), answer
+        answer = post(
+            raw,
+            bucket,
+            form(signed(server, bucket, "dir/${filename}", fields, version=version), file),
+        )
+        assert (answer.status, answer.header("location")) == (
+            204,
+            f"http://{raw.host}/{bucket}/dir/a.txt",
+        ), answer
         found = s3.get_object(Bucket=bucket, Key="dir/a.txt")
         assert found["Body"].read() == file
         assert (found["ContentType"], found["Metadata"], found["ETag"]) == (
@@ -48,7 +72,9 @@ def test_a_form_made_by_boto3_uploads_a_file(server, raw, s3, bucket, version):
             {"who": "me"},
             answer.header("etag"),
         )
-    assert s3.get_object_tagging(Bucket=bucket, Key="dir/a.txt")["TagSet"] == [{"Key": "a", "Value": "b c"}]
+    assert s3.get_object_tagging(Bucket=bucket, Key="dir/a.txt")["TagSet"] == [
+        {"Key": "a", "Value": "b c"}
+    ]
 
 
 def test_the_name_of_the_file_is_put_into_every_field(server, raw, s3, bucket):
@@ -57,7 +83,10 @@ def test_the_name_of_the_file_is_put_into_every_field(server, raw, s3, bucket):
     named = [*fields, ("x-amz-meta-name", "${filename}")]
     assert post(raw, bucket, form(named)).status == 204
     head = s3.head_object(Bucket=bucket, Key="k")
-    assert (head["ContentDisposition"], head["Metadata"]) == ('attachment; filename="a.txt"', {"name": "a.txt"})
+    assert (head["ContentDisposition"], head["Metadata"]) == (
+        'attachment; filename="a.txt"',
+        {"name": "a.txt"},
+    )
 
     assert post(raw, bucket, form(named, file_name="b.txt")).code == "AccessDenied"
     repeated = [*named, ("x-ignore-me", "${filename}" * 500)]
@@ -69,7 +98,12 @@ def test_a_policy_written_by_hand(raw, bucket, year, comma):
     text = '{"expiration": "%d-12-31T23:59:59Z", "conditions": [{"bucket": "%s"}, {"key": "k"}%s]}'
     policy = base64.b64encode((text % (year, bucket, comma)).encode())
     signature = base64.b64encode(hmac.digest(ROOT_SECRET_KEY.encode(), policy, "sha1")).decode()
-    fields = [("key", "k"), ("AWSAccessKeyId", ROOT_ACCESS_KEY), ("policy", policy.decode()), ("signature", signature)]
+    fields = [
+        ("key", "k"),
+        ("AWSAccessKeyId", ROOT_ACCESS_KEY),
+        ("policy", policy.decode()),
+        ("signature", signature),
+    ]
     assert post(raw, bucket, form(fields)).status == 204
 
 
@@ -94,14 +128,22 @@ def test_the_form_chooses_the_answer(server, raw, bucket):
 def test_what_the_signer_did_not_allow_is_refused(server, raw, s3, bucket):
     good = signed(server, bucket, "k", conditions=[["content-length-range", 2, 5]])
     without = lambda name: [field for field in good if field[0] != name]
-    changed = lambda name, value: [(field, value if field == name else known) for field, known in good]
-    forged = base64.b64encode(json.dumps({"expiration": "2100-01-01T00:00:00Z", "conditions": []}).encode()).decode()
+    changed = lambda name, value: [
+        (field, value if field == name else known) for field, known in good
+    ]
+    forged = base64.b64encode(
+        json.dumps({"expiration": "2100-01-01T00:00:00Z", "conditions": []}).encode()
+    ).decode()
     for fields, file, refusal in (
         ([*good, ("x-amz-meta-a", "b")], b"hello", (403, "AccessDenied")),
         ([*good, ("key", "other")], b"hello", (400, "InvalidArgument")),
         (changed("key", "other"), b"hello", (403, "AccessDenied")),
         (changed("policy", forged), b"hello", (403, "SignatureDoesNotMatch")),
-        (changed("x-amz-credential", "nobody/20260101/us-east-1/s3/aws4_request"), b"hello", (400, None)),
+        (
+            changed("x-amz-credential", "nobody/20260101/us-east-1/s3/aws4_request"),
+            b"hello",
+            (400, None),
+        ),
         (without("x-amz-signature"), b"hello", (400, "InvalidArgument")),
         (without("policy"), b"hello", (400, "InvalidArgument")),
         (without("key"), b"hello", (400, "InvalidArgument")),
@@ -126,7 +168,12 @@ def test_malformed_forms_store_nothing(server, raw, s3, bucket):
         (b"nonsense", "MalformedPOSTRequest"),
         (whole.replace(b"form-data", b"other-data", 1), "MalformedPOSTRequest"),
         (whole[: whole.rindex(b"\r\n--")], "MalformedPOSTRequest"),
-        (whole.split(b'--%s\r\nContent-Disposition: form-data; name="file"' % BOUNDARY.encode())[0], None),
+        (
+            whole.split(b'--%s\r\nContent-Disposition: form-data; name="file"' % BOUNDARY.encode())[
+                0
+            ],
+            None,
+        ),
         (form([*good, ("x-ignore-a", "b" * (21 << 10))]), "MaxPostPreDataLengthExceeded"),
         (form(good, more=b"x" * (21 << 10)), "MalformedPOSTRequest"),
         (form([("x-ignore-" + "a" * 100, "")] * 200), "InvalidArgument"),

@@ -26,15 +26,23 @@ def target_of(url):
 @pytest.mark.parametrize("version", ["s3v4", "s3"])
 def test_presigned_by_boto3(server, raw, s3, bucket, version):
     signer = client_of(server, signature_version=version)
-    put = signer.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "a b+ü"}, ExpiresIn=60)
+    put = signer.generate_presigned_url(
+        "put_object", Params={"Bucket": bucket, "Key": "a b+ü"}, ExpiresIn=60
+    )
     assert ("X-Amz-Signature" in put) == (version == "s3v4")
     assert fetch(raw, "PUT", target_of(put), b"hello").status == 200
-    get = signer.generate_presigned_url("get_object", Params={"Bucket": bucket, "Key": "a b+ü"}, ExpiresIn=60)
+    get = signer.generate_presigned_url(
+        "get_object", Params={"Bucket": bucket, "Key": "a b+ü"}, ExpiresIn=60
+    )
     answer = fetch(raw, "GET", target_of(get))
     assert (answer.status, answer.body) == (200, b"hello")
-    listing = signer.generate_presigned_url("list_objects_v2", Params={"Bucket": bucket, "Prefix": "a "}, ExpiresIn=60)
+    listing = signer.generate_presigned_url(
+        "list_objects_v2", Params={"Bucket": bucket, "Prefix": "a "}, ExpiresIn=60
+    )
     assert b"<KeyCount>1</KeyCount>" in fetch(raw, "GET", target_of(listing)).body
-    delete = signer.generate_presigned_url("delete_object", Params={"Bucket": bucket, "Key": "a b+ü"}, ExpiresIn=60)
+    delete = signer.generate_presigned_url(
+        "delete_object", Params={"Bucket": bucket, "Key": "a b+ü"}, ExpiresIn=60
+    )
     assert fetch(raw, "DELETE", target_of(delete)).status == 204
 
 
@@ -66,7 +74,11 @@ def test_an_unsigned_override_is_no_override(raw, s3, bucket):
         ("604801", 0, {"AuthorizationQueryParametersError"}),
         ("abc", 0, {"AuthorizationQueryParametersError"}),
         ("", 0, {"AuthorizationQueryParametersError"}),
-        ("60", -3600, {"AccessDenied", "RequestTimeTooSkewed", "AuthorizationQueryParametersError"}),
+        (
+            "60",
+            -3600,
+            {"AccessDenied", "RequestTimeTooSkewed", "AuthorizationQueryParametersError"},
+        ),
     ],
 )
 def test_expiry(raw, s3, bucket, expires, age_s, codes):
@@ -78,12 +90,16 @@ def test_expiry(raw, s3, bucket, expires, age_s, codes):
 
 def test_an_expired_version_2_url_is_refused(raw, server, s3, bucket):
     signer = client_of(server, signature_version="s3")
-    url = signer.generate_presigned_url("get_object", Params={"Bucket": bucket, "Key": "k"}, ExpiresIn=-100)
+    url = signer.generate_presigned_url(
+        "get_object", Params={"Bucket": bucket, "Key": "k"}, ExpiresIn=-100
+    )
     answer = fetch(raw, "GET", target_of(url))
     assert (answer.status, answer.code) == (403, "AccessDenied")
 
 
-@pytest.mark.parametrize("what", ["method", "host", "path", "parameter", "signature", "credential", "algorithm"])
+@pytest.mark.parametrize(
+    "what", ["method", "host", "path", "parameter", "signature", "credential", "algorithm"]
+)
 def test_a_changed_url_is_refused(raw, s3, bucket, what):
     s3.put_object(Bucket=bucket, Key="k", Body=b"hidden bytes")
     s3.put_object(Bucket=bucket, Key="other", Body=b"hidden bytes")
@@ -152,16 +168,21 @@ def test_headers_in_the_signed_query_count(server, raw, s3, bucket, version):
 
     def put(key, **parameters):
         parameters = {"Bucket": bucket, "Key": key, **parameters}
-        target = target_of(signer.generate_presigned_url("put_object", Params=parameters, ExpiresIn=60))
+        target = target_of(
+            signer.generate_presigned_url("put_object", Params=parameters, ExpiresIn=60)
+        )
         return fetch(raw, "PUT", target, b"hello")
 
     if version == "s3":
-        # With Version 2, boto3 puts such headers into the URL. With Version 4 the client must send them separately.
+        # With Version 2, boto3 puts such headers into the URL. With Version 4 the client must send
+        # them separately.
         assert put("k", Metadata={"who": "me"}, ContentType="text/x-test").status == 200
         head = s3.head_object(Bucket=bucket, Key="k")
         assert (head["Metadata"], head["ContentType"]) == ({"who": "me"}, "text/x-test")
         assert put("k", Tagging="a=b").status == 200
-        assert s3.get_object_tagging(Bucket=bucket, Key="k")["TagSet"] == [{"Key": "a", "Value": "b"}]
+        assert s3.get_object_tagging(Bucket=bucket, Key="k")["TagSet"] == [
+            {"Key": "a", "Value": "b"}
+        ]
         assert put("k2", ServerSideEncryption="aws:kms:dsse").code == "NotImplemented"
     else:
         query = "If-None-Match=%2A&x-amz-meta-who=me"

@@ -11,16 +11,25 @@ MIB = 1 << 20
 
 
 def sh(server, *words):
-    done = subprocess.run([binary(), "sh", *server.operated_by(), *words], capture_output=True, text=True, timeout=90)
+    done = subprocess.run(
+        [binary(), "sh", *server.operated_by(), *words], capture_output=True, text=True, timeout=90
+    )
     assert done.returncode == 0, done.stderr
 
 
 def begin(s3, bucket, key):
-    return dict(Bucket=bucket, Key=key, UploadId=s3.create_multipart_upload(Bucket=bucket, Key=key)["UploadId"])
+    return dict(
+        Bucket=bucket,
+        Key=key,
+        UploadId=s3.create_multipart_upload(Bucket=bucket, Key=key)["UploadId"],
+    )
 
 
 def add_part(s3, upload, number, size):
-    return {"PartNumber": number, "ETag": s3.upload_part(**upload, PartNumber=number, Body=b"x" * size)["ETag"]}
+    return {
+        "PartNumber": number,
+        "ETag": s3.upload_part(**upload, PartNumber=number, Body=b"x" * size)["ETag"],
+    }
 
 
 def test_parts_count_until_their_upload_ends(server, s3, bucket):
@@ -54,7 +63,9 @@ def test_an_upload_counts_as_a_key(server, s3, bucket):
     over = begin(s3, bucket, "a")
     assert refusal(begin, s3, bucket, "a") == EXCEEDED
     for upload in (new, over):
-        s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [add_part(s3, upload, 1, 1)]})
+        s3.complete_multipart_upload(
+            **upload, MultipartUpload={"Parts": [add_part(s3, upload, 1, 1)]}
+        )
         assert body_of(s3, bucket, upload["Key"]) == b"x"
 
 
@@ -69,7 +80,10 @@ def test_a_long_part_is_refused_before_its_body(server, raw, s3, bucket):
         headers = raw.signed("PUT", target, [], b"x" * MIB)
         connection.send(head_bytes("PUT", target, [*headers, ("Expect", "100-continue")]))
         assert connection.read_head()[0] == 403
-    assert refusal(s3.upload_part_copy, **upload, PartNumber=2, CopySource=f"{bucket}/source") == EXCEEDED
+    assert (
+        refusal(s3.upload_part_copy, **upload, PartNumber=2, CopySource=f"{bucket}/source")
+        == EXCEEDED
+    )
 
     add_part(s3, upload, 1, MIB)
     s3.upload_part_copy(**upload, PartNumber=1, CopySource=f"{bucket}/source")

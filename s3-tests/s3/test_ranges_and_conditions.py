@@ -47,7 +47,9 @@ def test_a_range_outside_is_refused(s3, stored, text):
     assert refusal(s3.get_object, Bucket=stored, Key="k", Range=text) == (416, "InvalidRange")
 
 
-@pytest.mark.parametrize("text", ["bytes=5-2", "bytes=a-b", "lines=1-2", "bytes=0-1,5-6", "bytes=", "bytes=--5"])
+@pytest.mark.parametrize(
+    "text", ["bytes=5-2", "bytes=a-b", "lines=1-2", "bytes=0-1,5-6", "bytes=", "bytes=--5"]
+)
 def test_a_range_that_is_none_gives_the_whole(s3, stored, text):
     got = s3.get_object(Bucket=stored, Key="k", Range=text)
     assert got["ResponseMetadata"]["HTTPStatusCode"] == 200
@@ -74,7 +76,9 @@ def test_read_conditions(s3, stored):
         statuses = set()
         for call in (s3.get_object, s3.head_object):
             try:
-                statuses.add(call(Bucket=stored, Key="k", **conditions)["ResponseMetadata"]["HTTPStatusCode"])
+                statuses.add(
+                    call(Bucket=stored, Key="k", **conditions)["ResponseMetadata"]["HTTPStatusCode"]
+                )
             except s3.exceptions.ClientError as error:
                 statuses.add(error.response["ResponseMetadata"]["HTTPStatusCode"])
         assert len(statuses) == 1, statuses
@@ -101,24 +105,36 @@ def test_not_modified_has_an_etag_and_no_body(raw, stored):
 
 def test_create_only_if_absent(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"1", IfNoneMatch="*")
-    assert refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"2", IfNoneMatch="*") == (412, "PreconditionFailed")
+    assert refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"2", IfNoneMatch="*") == (
+        412,
+        "PreconditionFailed",
+    )
     assert body_of(s3, bucket, "k") == b"1"
     s3.delete_object(Bucket=bucket, Key="k")
     s3.put_object(Bucket=bucket, Key="k", Body=b"3", IfNoneMatch="*")
 
 
 def test_replace_only_what_was_seen(s3, bucket):
-    assert refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"", IfMatch='"0"') == (404, "NoSuchKey")
+    assert refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"", IfMatch='"0"') == (
+        404,
+        "NoSuchKey",
+    )
     etag = s3.put_object(Bucket=bucket, Key="k", Body=b"1")["ETag"]
     newer = s3.put_object(Bucket=bucket, Key="k", Body=b"2", IfMatch=etag)["ETag"]
-    assert refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"3", IfMatch=etag) == (412, "PreconditionFailed")
+    assert refusal(s3.put_object, Bucket=bucket, Key="k", Body=b"3", IfMatch=etag) == (
+        412,
+        "PreconditionFailed",
+    )
     assert s3.get_object(Bucket=bucket, Key="k")["ETag"] == newer
 
 
 def test_delete_only_what_was_seen(s3, bucket):
     assert refusal(s3.delete_object, Bucket=bucket, Key="k", IfMatch='"0"') == (404, "NoSuchKey")
     etag = s3.put_object(Bucket=bucket, Key="k", Body=b"1")["ETag"]
-    assert refusal(s3.delete_object, Bucket=bucket, Key="k", IfMatch='"0"') == (412, "PreconditionFailed")
+    assert refusal(s3.delete_object, Bucket=bucket, Key="k", IfMatch='"0"') == (
+        412,
+        "PreconditionFailed",
+    )
     s3.delete_object(Bucket=bucket, Key="k", IfMatch=etag)
     assert refusal(s3.get_object, Bucket=bucket, Key="k") == (404, "NoSuchKey")
 

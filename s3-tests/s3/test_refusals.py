@@ -1,4 +1,6 @@
-"""Operators can ask why a request was refused, and what a user may do. Clients learn only that they were refused."""
+"""Operators can ask why a request was refused, and what a user may do. Clients learn only that they
+were refused.
+"""
 
 import pytest
 
@@ -17,7 +19,9 @@ pytestmark = pytest.mark.transports
         ("list_objects_v2", {"ExpectedBucketOwner": "me"}, "the request allows only me"),
     ],
 )
-def test_a_refusal_is_explained_by_its_request_id(server, s3, alt, bucket, operation, arguments, reason):
+def test_a_refusal_is_explained_by_its_request_id(
+    server, s3, alt, bucket, operation, arguments, reason
+):
     s3.put_object(Bucket=bucket, Key="k", Body=b"kept")
     client = s3 if "ExpectedBucketOwner" in arguments else alt
     refused = error_of(getattr(client, operation), Bucket=bucket, **arguments)
@@ -35,10 +39,15 @@ def test_a_request_that_was_not_refused_is_unknown(server, s3, bucket):
 
 def test_operators_ask_what_a_user_may_do(server, bucket):
     def check(user, action="s3:PutObject", resource=f"s3://{bucket}/x"):
-        return run(server, "access", "check", "--user", user, "--action", action, "--resource", resource)
+        return run(
+            server, "access", "check", "--user", user, "--action", action, "--resource", resource
+        )
 
     assert check("alt").stdout == f"denied: no rule allows s3:PutObject on {bucket}/x to alt\n"
-    assert check("root").stdout == f"allowed: root owns the bucket and may do s3:PutObject on {bucket}/x\n"
+    assert (
+        check("root").stdout
+        == f"allowed: root owns the bucket and may do s3:PutObject on {bucket}/x\n"
+    )
     assert "anonymous requests" in check("anonymous", "s3:ListBucket", f"s3://{bucket}").stdout
     for wrong, reason in [
         (check("nobody"), "is called nobody"),

@@ -1,6 +1,7 @@
-"""Named encryption keys in HashiCorp Vault: the real program if it is installed, else a stand-in with the same three calls."""
+"""Named encryption keys in HashiCorp Vault: the real program if it is installed, else a stand-in
+with the same three calls.
+"""
 
-import base64
 import contextlib
 import http.server
 import json
@@ -35,7 +36,9 @@ class StandIn(http.server.BaseHTTPRequestHandler):
             return self.answer(400, {"errors": ["encryption key not found"]})
         if verb == "encrypt":
             return self.answer(200, {"data": {"ciphertext": "vault:v1:" + body["plaintext"][::-1]}})
-        return self.answer(200, {"data": {"plaintext": body["ciphertext"].removeprefix("vault:v1:")[::-1]}})
+        return self.answer(
+            200, {"data": {"plaintext": body["ciphertext"].removeprefix("vault:v1:")[::-1]}}
+        )
 
     def answer(self, status, document):
         self.send_response(status)
@@ -60,12 +63,25 @@ def vault(port):
         stand_in.shutdown()
         stand_in.server_close()
         return
-    words = ["server", "-dev", f"-dev-root-token-id={TOKEN}", f"-dev-listen-address=127.0.0.1:{port}", "-dev-no-store-token"]
-    process = subprocess.Popen([program, *words], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    words = [
+        "server",
+        "-dev",
+        f"-dev-root-token-id={TOKEN}",
+        f"-dev-listen-address=127.0.0.1:{port}",
+        "-dev-no-store-token",
+    ]
+    process = subprocess.Popen(
+        [program, *words], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    )
 
     def post(path, document):
         headers = {"x-vault-token": TOKEN}
-        request = urllib.request.Request(f"http://127.0.0.1:{port}/v1/{path}", json.dumps(document).encode(), headers, method="POST")
+        request = urllib.request.Request(
+            f"http://127.0.0.1:{port}/v1/{path}",
+            json.dumps(document).encode(),
+            headers,
+            method="POST",
+        )
         try:
             return urllib.request.urlopen(request).status < 300
         except urllib.error.URLError:
@@ -81,21 +97,32 @@ def vault(port):
 def test_named_keys_are_in_vault(make_server, tmp_path):
     [port], token_file = free_ports(1), tmp_path / "token"
     token_file.write_text(TOKEN + "\n")
-    server = make_server(config={"vault": {"address": f"http://127.0.0.1:{port}", "token_file": str(token_file)}})
+    server = make_server(
+        config={"vault": {"address": f"http://127.0.0.1:{port}", "token_file": str(token_file)}}
+    )
     server.start()
     s3 = client_of(server)
     s3.create_bucket(Bucket="vault")
     with vault(port):
-        assert s3.put_object(Bucket="vault", Key="k", Body=b"secret", **KMS)["SSEKMSKeyId"] == "reports"
+        assert (
+            s3.put_object(Bucket="vault", Key="k", Body=b"secret", **KMS)["SSEKMSKeyId"]
+            == "reports"
+        )
         assert body_of(s3, "vault", "k") == b"secret"
         s3.copy_object(Bucket="vault", Key="copy", CopySource="vault/k", **KMS)
         s3.put_object(Bucket="vault", Key="own", Body=b"own", ServerSideEncryption="AES256")
         if shutil.which("vault") is None:
             # Vault itself creates a key whose name is new, if the token may.
             unknown = {**KMS, "SSEKMSKeyId": "other"}
-            assert refusal(s3.put_object, Bucket="vault", Key="x", Body=b"", **unknown) == (400, "KMS.NotFoundException")
+            assert refusal(s3.put_object, Bucket="vault", Key="x", Body=b"", **unknown) == (
+                400,
+                "KMS.NotFoundException",
+            )
         detour = {**KMS, "SSEKMSKeyId": "../encrypt/reports"}
-        assert refusal(s3.put_object, Bucket="vault", Key="x", Body=b"", **detour) == (400, "KMS.NotFoundException")
+        assert refusal(s3.put_object, Bucket="vault", Key="x", Body=b"", **detour) == (
+            400,
+            "KMS.NotFoundException",
+        )
         token_file.write_text("expired")
         assert refusal(s3.get_object, Bucket="vault", Key="k")[0] == 503
         token_file.write_text(TOKEN)

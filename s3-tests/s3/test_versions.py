@@ -1,10 +1,13 @@
-"""Versions and delete markers. The expected answers are those that LocalStack recorded of Amazon."""
+"""Versions and delete markers. The expected answers are those that LocalStack recorded of
+Amazon.
+"""
 
 import concurrent.futures
 import urllib.parse
 
 import pytest
 
+from faults.test_disk import places_of
 from harness.clients import (
     WAYS_TO_PUT,
     body_of,
@@ -20,7 +23,6 @@ from harness.clients import (
 )
 from harness.server import SMALL_SIZES
 from harness.waiting import wait_until
-from faults.test_disk import places_of
 
 pytestmark = pytest.mark.transports
 
@@ -58,7 +60,11 @@ def test_each_operation_takes_a_version(s3, versioned, name):
         return status, str(status) if name == "head_object" else code
 
     older, newer = put_all(s3, versioned, b"1", b"2")
-    for words, version in (({"VersionId": older}, older), ({"VersionId": newer}, newer), ({}, newer)):
+    for words, version in (
+        ({"VersionId": older}, older),
+        ({"VersionId": newer}, newer),
+        ({}, newer),
+    ):
         # Answers about ACLs do not tell the version.
         assert call(**words).get("VersionId") == (None if "acl" in name else version)
     marker = s3.delete_object(Bucket=versioned, Key="k")["VersionId"]
@@ -75,7 +81,9 @@ def test_the_answer_about_a_delete_marker_names_it(s3, versioned):
     marker = s3.delete_object(Bucket=versioned, Key="k")["VersionId"]
     for call in (s3.get_object, s3.head_object):
         for named in ({}, {"VersionId": marker}):
-            headers = error_of(call, Bucket=versioned, Key="k", **named)["ResponseMetadata"]["HTTPHeaders"]
+            headers = error_of(call, Bucket=versioned, Key="k", **named)["ResponseMetadata"][
+                "HTTPHeaders"
+            ]
             assert (headers["x-amz-delete-marker"], headers["x-amz-version-id"]) == ("true", marker)
         assert headers["allow"] == "DELETE" and "last-modified" in headers
     error = error_of(s3.get_object, Bucket=versioned, Key="k", VersionId=marker)["Error"]
@@ -83,7 +91,10 @@ def test_the_answer_about_a_delete_marker_names_it(s3, versioned):
     s3.delete_object(Bucket=versioned, Key="k", VersionId=version)
     gone = error_of(s3.get_object, Bucket=versioned, Key="k", VersionId=version)
     assert (gone["Error"]["Key"], gone["Error"]["VersionId"]) == ("k", version)
-    assert not {"x-amz-delete-marker", "x-amz-version-id"} & gone["ResponseMetadata"]["HTTPHeaders"].keys()
+    assert (
+        not {"x-amz-delete-marker", "x-amz-version-id"}
+        & gone["ResponseMetadata"]["HTTPHeaders"].keys()
+    )
 
 
 def test_a_deletion_adds_a_marker_or_removes_a_version(s3, versioned):
@@ -109,9 +120,14 @@ def test_a_deletion_adds_a_marker_or_removes_a_version(s3, versioned):
 
 def test_many_deletions_at_once_tell_the_same(s3, versioned):
     def delete(*objects):
-        objects = [{"Key": key, **({"VersionId": version} if version else {})} for key, version in objects]
+        objects = [
+            {"Key": key, **({"VersionId": version} if version else {})} for key, version in objects
+        ]
         answer = s3.delete_objects(Bucket=versioned, Delete={"Objects": objects})
-        return [sorted(answer.get(kind, []), key=lambda entry: entry["Key"]) for kind in ("Deleted", "Errors")]
+        return [
+            sorted(answer.get(kind, []), key=lambda entry: entry["Key"])
+            for kind in ("Deleted", "Errors")
+        ]
 
     (version,) = put_all(s3, versioned, b"x")
     (one, other), _ = delete(("k", None), ("never written", None))
@@ -121,7 +137,10 @@ def test_many_deletions_at_once_tell_the_same(s3, versioned):
     assert delete(("k", marker)) == [[{**one, "VersionId": marker}], []]
     message = "The specified version does not exist."
     wrong = {"VersionId": "nonsense", "Code": "NoSuchVersion", "Message": message}
-    assert delete(("a", "nonsense"), ("k", "nonsense")) == [[], [{"Key": "a", **wrong}, {"Key": "k", **wrong}]]
+    assert delete(("a", "nonsense"), ("k", "nonsense")) == [
+        [],
+        [{"Key": "a", **wrong}, {"Key": "k", **wrong}],
+    ]
     for _ in range(2):
         assert delete(("k", version)) == [[{"Key": "k", "VersionId": version}], []]
 
@@ -129,7 +148,9 @@ def test_many_deletions_at_once_tell_the_same(s3, versioned):
 def test_a_thousand_keys_are_deleted_right_after_a_change(s3, bucket):
     put(s3, bucket, "0", b"x")
     set_versioning(s3, bucket, "Enabled")
-    answer = s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": f"{number}"} for number in range(1000)]})
+    answer = s3.delete_objects(
+        Bucket=bucket, Delete={"Objects": [{"Key": f"{number}"} for number in range(1000)]}
+    )
     assert "Errors" not in answer, answer["Errors"][0]
     # The page has one object too.
     assert len(ids_of(s3, bucket, "DeleteMarkers")) == 999
@@ -169,7 +190,9 @@ def test_each_write_tells_its_version(s3, bucket, write):
     assert s3.head_object(Bucket=bucket, Key="k")["VersionId"] == version != "null"
     set_versioning(s3, bucket, "Suspended")
     # Only a copy tells the version `null`.
-    assert write(s3, bucket, "k", b"x").get("VersionId") == ("null" if write is put_by_copy else None)
+    assert write(s3, bucket, "k", b"x").get("VersionId") == (
+        "null" if write is put_by_copy else None
+    )
     assert s3.head_object(Bucket=bucket, Key="k")["VersionId"] == "null"
 
 
@@ -178,7 +201,9 @@ def test_a_copy_tells_its_version_right_after_a_change(s3, bucket):
     for status in ("Suspended", "Enabled"):
         set_versioning(s3, bucket, status)
         copied = s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k")
-        assert copied.get("VersionId") == s3.head_object(Bucket=bucket, Key="copy")["VersionId"], status
+        assert copied.get("VersionId") == s3.head_object(Bucket=bucket, Key="copy")["VersionId"], (
+            status
+        )
 
 
 @pytest.mark.parametrize("write", WAYS_TO_PUT)
@@ -186,7 +211,10 @@ def test_a_condition_takes_a_delete_marker_for_no_object(s3, versioned, write):
     write(s3, versioned, "k", b"old")
     etag = s3.head_object(Bucket=versioned, Key="k")["ETag"]
     for condition in ({"IfNoneMatch": "*"}, {"IfMatch": '"0"'}):
-        assert refusal(write, s3, versioned, "k", b"new", **condition) == (412, "PreconditionFailed")
+        assert refusal(write, s3, versioned, "k", b"new", **condition) == (
+            412,
+            "PreconditionFailed",
+        )
     s3.delete_object(Bucket=versioned, Key="k")
     assert refusal(write, s3, versioned, "k", b"new", IfMatch=etag) == (404, "NoSuchKey")
     write(s3, versioned, "k", b"new", IfNoneMatch="*")
@@ -202,7 +230,10 @@ def test_a_conditional_deletion_is_about_the_visible_object(s3, versioned):
     assert refusal(s3.delete_object, **where, IfMatch=written["ETag"]) == (404, "NoSuchKey")
     named = dict(VersionId=written["VersionId"], IfMatch=written["ETag"])
     # Amazon answers 501 to a condition about a named version.
-    assert refusal(s3.delete_object, **where, **named | {"IfMatch": '"0"'}) == (412, "PreconditionFailed")
+    assert refusal(s3.delete_object, **where, **named | {"IfMatch": '"0"'}) == (
+        412,
+        "PreconditionFailed",
+    )
     assert body_of(s3, versioned, "k", VersionId=written["VersionId"]) == b"x"
     s3.delete_object(**where, **named)
 
@@ -212,7 +243,9 @@ def test_a_copy_reads_any_version(s3, versioned):
     part = dict(UploadId=upload, PartNumber=1)
 
     def source(**version):
-        return dict(Bucket=versioned, Key="copy", CopySource={"Bucket": versioned, "Key": "k", **version})
+        return dict(
+            Bucket=versioned, Key="copy", CopySource={"Bucket": versioned, "Key": "k", **version}
+        )
 
     old, new = put_all(s3, versioned, b"old", b"new")
     for named, version, body in (({"VersionId": old}, old, b"old"), ({}, new, b"new")):
@@ -233,7 +266,9 @@ def test_a_copy_reads_any_version(s3, versioned):
 
 
 def test_versions_share_bytes_until_the_last_is_removed(make_server):
-    """A copy of an old version onto its key brings it back. Both have the same bytes, and either can go first."""
+    """A copy of an old version onto its key brings it back. Both have the same bytes, and either
+    can go first.
+    """
     server = make_server(SMALL_SIZES).start()
     s3 = client_of(server)
     s3.create_bucket(Bucket="box")
@@ -262,10 +297,17 @@ def test_versions_share_bytes_until_the_last_is_removed(make_server):
 def test_writers_at_once_add_a_version_each(s3, versioned):
     where = dict(Bucket=versioned, Key="k")
     with concurrent.futures.ThreadPoolExecutor(8) as pool:
-        written = list(pool.map(lambda number: put_all(s3, versioned, f"{number}".encode())[0], range(24)))
+        written = list(
+            pool.map(lambda number: put_all(s3, versioned, f"{number}".encode())[0], range(24))
+        )
         assert sorted(written) == sorted(ids_of(s3, versioned))
         # Whoever comes second to remove a version is told the same.
-        removed = list(pool.map(lambda version: s3.delete_object(**where, VersionId=version)["VersionId"], written * 2))
+        removed = list(
+            pool.map(
+                lambda version: s3.delete_object(**where, VersionId=version)["VersionId"],
+                written * 2,
+            )
+        )
     assert removed == written * 2
     assert ids_of(s3, versioned) == ids_of(s3, versioned, "DeleteMarkers") == []
 
@@ -290,7 +332,9 @@ def test_versioning_is_unset_enabled_or_suspended(s3, bucket):
 
 @pytest.fixture(scope="module")
 def tree(s3):
-    """A bucket with versions, delete markers and `null` versions, and its entries in listing order."""
+    """A bucket with versions, delete markers and `null` versions, and its entries in listing
+    order.
+    """
     bucket = fresh_name()
     s3.create_bucket(Bucket=bucket)
     history = {}
@@ -304,7 +348,9 @@ def tree(s3):
             set_versioning(s3, bucket, status)
         for step in steps.split():
             key = step.removeprefix("-")
-            write, kind = (s3.put_object, "Version") if step == key else (s3.delete_object, "DeleteMarker")
+            write, kind = (
+                (s3.put_object, "Version") if step == key else (s3.delete_object, "DeleteMarker")
+            )
             version = write(Bucket=bucket, Key=key).get("VersionId", "null")
             # A new version `null` takes the place of the old one.
             older = [entry for entry in history.get(key, []) if entry[0] != version]
@@ -316,7 +362,9 @@ def tree(s3):
 
 
 def folded(entries, prefix, delimiter):
-    """Returns the entries with this prefix. Those with a common prefix up to the delimiter are one."""
+    """Returns the entries with this prefix. Those with a common prefix up to the delimiter are
+    one.
+    """
     result = []
     for entry in entries:
         key = entry[0]
@@ -328,20 +376,27 @@ def folded(entries, prefix, delimiter):
 
 
 def pages(raw, bucket, query):
-    """Yields the entries of each page as they are in `tree`, and goes on at the markers that a page names."""
+    """Yields the entries of each page as they are in `tree`, and goes on at the markers that a page
+    names.
+    """
     markers = {}
     while True:
-        words = urllib.parse.urlencode({"versions": "", **query, **markers}, safe="", quote_via=urllib.parse.quote)
+        words = urllib.parse.urlencode(
+            {"versions": "", **query, **markers}, safe="", quote_via=urllib.parse.quote
+        )
         root = raw.request("GET", f"/{bucket}?{words}").xml()
         entries = []
         for element in root:
             kind = element.tag.rpartition("}")[2]
             if kind in ("Version", "DeleteMarker"):
-                key, version, latest = (element.findtext(f"{{*}}{name}") for name in ("Key", "VersionId", "IsLatest"))
+                key, version, latest = (
+                    element.findtext(f"{{*}}{name}") for name in ("Key", "VersionId", "IsLatest")
+                )
                 entries.append((key, version, kind, latest == "true"))
             elif kind == "CommonPrefixes":
                 entries.append((element.findtext("{*}Prefix"),))
-        # Common prefixes come last in a page. The sort is stable, so the versions of a key keep their order.
+        # Common prefixes come last in a page. The sort is stable, so the versions of a key keep
+        # their order.
         entries.sort(key=lambda entry: entry[0].encode())
         yield entries
         if root.findtext("{*}IsTruncated") == "false":
@@ -354,13 +409,24 @@ def pages(raw, bucket, query):
 
 @pytest.mark.parametrize(
     ("prefix", "delimiter"),
-    [("", ""), ("a", ""), ("a/", ""), ("", "/"), ("a/", "/"), ("a/2", "/"), ("", "a"), ("none", "")],
+    [
+        ("", ""),
+        ("a", ""),
+        ("a/", ""),
+        ("", "/"),
+        ("a/", "/"),
+        ("a/2", "/"),
+        ("", "a"),
+        ("none", ""),
+    ],
 )
 def test_pages_of_any_size_leave_nothing_out(raw, tree, prefix, delimiter):
     bucket, entries = tree
     wanted = folded(entries, prefix, delimiter)
     for size in range(1, len(wanted) + 2):
-        listed = list(pages(raw, bucket, {"prefix": prefix, "delimiter": delimiter, "max-keys": size}))
+        listed = list(
+            pages(raw, bucket, {"prefix": prefix, "delimiter": delimiter, "max-keys": size})
+        )
         assert [entry for page in listed for entry in page] == wanted, size
         assert all(len(page) == size for page in listed[:-1]), size
         assert listed[-1] or not wanted, size
@@ -372,8 +438,14 @@ def test_a_key_marker_alone_passes_over_its_key(raw, s3, tree):
         (page,) = pages(raw, bucket, {"key-marker": marker})
         assert page == [entry for entry in entries if entry[0].encode() > marker.encode()], marker
     # boto3 asks for encoded keys and decodes the markers too.
-    listed = s3.get_paginator("list_object_versions").paginate(Bucket=bucket, PaginationConfig={"PageSize": 1})
-    keys = [entry["Key"] for page in listed for entry in page.get("Versions", []) + page.get("DeleteMarkers", [])]
+    listed = s3.get_paginator("list_object_versions").paginate(
+        Bucket=bucket, PaginationConfig={"PageSize": 1}
+    )
+    keys = [
+        entry["Key"]
+        for page in listed
+        for entry in page.get("Versions", []) + page.get("DeleteMarkers", [])
+    ]
     assert keys == [entry[0] for entry in entries]
 
 
@@ -400,11 +472,19 @@ def test_an_entry_describes_its_version(s3, versioned):
         assert (entry["Size"], entry["ETag"]) == (head["ContentLength"], head["ETag"])
         assert (entry["LastModified"], entry["StorageClass"]) == (head["LastModified"], "STANDARD")
     owner = s3.list_buckets()["Owner"]["ID"]
-    assert [entry["Owner"]["ID"] for entry in page["Versions"] + page["DeleteMarkers"]] == [owner] * 3
+    assert [entry["Owner"]["ID"] for entry in page["Versions"] + page["DeleteMarkers"]] == [
+        owner
+    ] * 3
     assert page["DeleteMarkers"][0]["LastModified"] >= entry["LastModified"]
 
 
 def test_a_version_marker_needs_a_key_marker_and_a_valid_id(s3, versioned):
     (version,) = put_all(s3, versioned, b"x")
-    for markers in ({"VersionIdMarker": version}, {"KeyMarker": "k", "VersionIdMarker": "nonsense"}):
-        assert refusal(s3.list_object_versions, Bucket=versioned, **markers) == (400, "InvalidArgument")
+    for markers in (
+        {"VersionIdMarker": version},
+        {"KeyMarker": "k", "VersionIdMarker": "nonsense"},
+    ):
+        assert refusal(s3.list_object_versions, Bucket=versioned, **markers) == (
+            400,
+            "InvalidArgument",
+        )

@@ -20,7 +20,13 @@ def site(s3, bucket):
     """A bucket with a website that nobody may see yet."""
     s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration=CONFIGURATION)
     for key, text in PAGES.items():
-        s3.put_object(Bucket=bucket, Key=key, Body=text.encode(), ContentType="text/html", CacheControl="max-age=60")
+        s3.put_object(
+            Bucket=bucket,
+            Key=key,
+            Body=text.encode(),
+            ContentType="text/html",
+            CacheControl="max-age=60",
+        )
     return bucket
 
 
@@ -46,7 +52,10 @@ def test_pages_and_errors(s3, browse, site):
     ]:
         answer = browse(site, path)
         assert (answer.status, answer.body) == (status, PAGES[key].encode()), path
-        assert (answer.header("content-type"), answer.header("cache-control")) == ("text/html", "max-age=60")
+        assert (answer.header("content-type"), answer.header("cache-control")) == (
+            "text/html",
+            "max-age=60",
+        )
         head = browse(site, path, method="HEAD")
         assert (head.status, head.header("content-length")) == (status, str(len(answer.body)))
     folder = browse(site, "/docs")
@@ -72,10 +81,18 @@ def test_an_object_redirects(s3, browse, site):
 
 def test_rules_redirect(s3, browse, site, raw):
     rules = [
-        {"Condition": {"KeyPrefixEquals": "old/"}, "Redirect": {"ReplaceKeyPrefixWith": "docs/", "HttpRedirectCode": "302"}},
-        {"Condition": {"HttpErrorCodeReturnedEquals": "403"}, "Redirect": {"HostName": "api.test", "Protocol": "https"}},
+        {
+            "Condition": {"KeyPrefixEquals": "old/"},
+            "Redirect": {"ReplaceKeyPrefixWith": "docs/", "HttpRedirectCode": "302"},
+        },
+        {
+            "Condition": {"HttpErrorCodeReturnedEquals": "403"},
+            "Redirect": {"HostName": "api.test", "Protocol": "https"},
+        },
     ]
-    s3.put_bucket_website(Bucket=site, WebsiteConfiguration={**CONFIGURATION, "RoutingRules": rules})
+    s3.put_bucket_website(
+        Bucket=site, WebsiteConfiguration={**CONFIGURATION, "RoutingRules": rules}
+    )
     assert s3.get_bucket_website(Bucket=site)["RoutingRules"] == rules
     for path, expected in [
         ("/old/a?b=c", (302, f"http://{site}.{DOMAIN}:{raw.address[1]}/docs/a?b=c")),
@@ -89,14 +106,22 @@ def test_rules_redirect(s3, browse, site, raw):
 
 
 def test_pages_of_other_origins_read_a_website_by_its_cors_rules(s3, browse, site):
-    rules = [{"AllowedMethods": ["GET"], "AllowedOrigins": ["https://app.test"], "AllowedHeaders": ["*"]}]
+    rules = [
+        {"AllowedMethods": ["GET"], "AllowedOrigins": ["https://app.test"], "AllowedHeaders": ["*"]}
+    ]
     s3.put_bucket_cors(Bucket=site, CORSConfiguration={"CORSRules": rules})
     asked = (("Access-Control-Request-Method", "GET"), ("Access-Control-Request-Headers", "x-own"))
     for origin, allowed in [("https://app.test", "https://app.test"), ("https://evil.test", None)]:
         for path in ("/", "/absent"):
-            assert browse(site, path, ("Origin", origin)).header("access-control-allow-origin") == allowed
+            assert (
+                browse(site, path, ("Origin", origin)).header("access-control-allow-origin")
+                == allowed
+            )
         preflight = browse(site, "/", ("Origin", origin), *asked, method="OPTIONS")
-        assert (preflight.status, preflight.header("access-control-allow-origin")) == (200 if allowed else 403, allowed)
+        assert (preflight.status, preflight.header("access-control-allow-origin")) == (
+            200 if allowed else 403,
+            allowed,
+        )
 
 
 def test_a_private_bucket_shows_nothing(browse, site):
@@ -106,7 +131,9 @@ def test_a_private_bucket_shows_nothing(browse, site):
 
 
 def test_a_website_takes_no_writes(raw, site):
-    """An S3 client that calls a website by mistake changes nothing, and sees no more than other visitors."""
+    """An S3 client that calls a website by mistake changes nothing, and sees no more than other
+    visitors.
+    """
     host = f"{site}.{DOMAIN}"
     for method in ("PUT", "POST", "DELETE"):
         answer = raw.request(method, "/index.html", [], b"", host=host)
@@ -118,7 +145,12 @@ def test_a_website_takes_no_writes(raw, site):
 @pytest.mark.parametrize(
     ("configuration", "code", "name", "value"),
     [
-        ({"IndexDocument": {"Suffix": "/index.html"}}, "InvalidArgument", "IndexDocument", "/index.html"),
+        (
+            {"IndexDocument": {"Suffix": "/index.html"}},
+            "InvalidArgument",
+            "IndexDocument",
+            "/index.html",
+        ),
         ({"ErrorDocument": {"Key": "error.html"}}, "InvalidArgument", "IndexDocument", "null"),
         (
             {"RedirectAllRequestsTo": {"HostName": "h"}, "IndexDocument": {"Suffix": "i"}},
@@ -130,8 +162,14 @@ def test_a_website_takes_no_writes(raw, site):
     ],
 )
 def test_wrong_configurations_are_refused(s3, bucket, configuration, code, name, value):
-    error = error_of(s3.put_bucket_website, Bucket=bucket, WebsiteConfiguration=configuration)["Error"]
-    assert (error["Code"], error.get("ArgumentName"), error.get("ArgumentValue")) == (code, name, value)
+    error = error_of(s3.put_bucket_website, Bucket=bucket, WebsiteConfiguration=configuration)[
+        "Error"
+    ]
+    assert (error["Code"], error.get("ArgumentName"), error.get("ArgumentValue")) == (
+        code,
+        name,
+        value,
+    )
     assert refusal(s3.get_bucket_website, Bucket=bucket) == (404, "NoSuchWebsiteConfiguration")
 
 

@@ -9,17 +9,18 @@ use axum::response::{IntoResponse, Response};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::header::{
-    ACCEPT_ENCODING, ALLOW, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG,
-    IF_NONE_MATCH, REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_ENCODING, ALLOW, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE,
+    ETAG, IF_NONE_MATCH, REFERRER_POLICY, VARY, X_CONTENT_TYPE_OPTIONS,
 };
 use http::request::Parts;
 use http::{Method, StatusCode};
 use sha2::{Digest, Sha256};
 
-/// Nothing comes from another server, no text becomes a script, and no other page can show this one. Frames show papers that the
-/// page has fetched.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; media-src 'self'; \
-    connect-src 'self'; frame-src blob:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+/// Nothing comes from another server, no text becomes a script, and no other page can show this
+/// one. Frames show papers that the page has fetched.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                      media-src 'self'; connect-src 'self'; frame-src blob:; base-uri 'none'; \
+                      form-action 'none'; frame-ancestors 'none'";
 
 struct File {
     name: &'static str,
@@ -42,11 +43,13 @@ static FILES: LazyLock<[File; 4]> = LazyLock::new(|| {
     ]
 });
 
-/// Answers a request for a file. Only the end of the path counts, because a proxy may serve the console under any path.
+/// Answers a request for a file. Only the end of the path counts, because a proxy may serve the
+/// console under any path.
 pub(crate) fn answer(head: &Parts) -> Response {
     let name = head.uri.path().rsplit('/').next().unwrap_or_default();
     let Some(file) = FILES.iter().find(|file| file.name == name) else {
-        return (StatusCode::NOT_FOUND, "There is no such page. The console begins at /\n").into_response();
+        return (StatusCode::NOT_FOUND, "There is no such page. The console begins at /\n")
+            .into_response();
     };
     if ![Method::GET, Method::HEAD].contains(&head.method) {
         return (StatusCode::METHOD_NOT_ALLOWED, [(ALLOW, "GET, HEAD")]).into_response();
@@ -59,14 +62,16 @@ pub(crate) fn answer(head: &Parts) -> Response {
         (X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (REFERRER_POLICY, "no-referrer"),
     ];
-    if head.headers.get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == file.etag.as_bytes()) {
+    if head.headers.get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == file.etag.as_bytes())
+    {
         return (StatusCode::NOT_MODIFIED, headers).into_response();
     }
     let vary = [(VARY, "accept-encoding")];
     let encodings =
         head.headers.get(ACCEPT_ENCODING).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if encodings.split(',').any(|encoding| encoding.trim() == "gzip") {
-        return (headers, vary, [(CONTENT_ENCODING, "gzip")], file.compressed.as_slice()).into_response();
+        return (headers, vary, [(CONTENT_ENCODING, "gzip")], file.compressed.as_slice())
+            .into_response();
     }
     (headers, vary, file.bytes).into_response()
 }

@@ -35,14 +35,18 @@ impl fmt::Debug for Keys {
 
 impl Keys {
     pub(crate) fn new(access_key: String, secret_key: String, region: String) -> Self {
-        Self { credentials: Credentials::new(access_key, secret_key, None, None, "console"), region }
+        Self {
+            credentials: Credentials::new(access_key, secret_key, None, None, "console"),
+            region,
+        }
     }
 
     pub(crate) fn access_key(&self) -> &str {
         self.credentials.access_key_id()
     }
 
-    /// Adds a host and a signature to a request's headers. All headers given are signed. `target` is its path and query.
+    /// Adds a host and a signature to a request's headers. All headers given are signed. `target`
+    /// is its path and query.
     pub(crate) fn sign(
         &self,
         method: &str,
@@ -67,7 +71,8 @@ impl Keys {
     /// Returns `url` with a signature that lets anybody GET it for a time.
     pub(crate) fn share(&self, url: &str, expires_in: Duration) -> Result<String, Refusal> {
         let body = SignableBody::UnsignedPayload;
-        let instructions = self.instructions("GET", url, &HeaderMap::new(), body, Some(expires_in))?;
+        let instructions =
+            self.instructions("GET", url, &HeaderMap::new(), body, Some(expires_in))?;
         let mut shared = url.to_owned();
         for (name, value) in instructions.params() {
             shared.push(if shared.contains('?') { '&' } else { '?' });
@@ -109,7 +114,8 @@ impl Keys {
         let pairs: Result<Vec<(&str, &str)>, _> =
             headers.iter().map(|(name, value)| Ok((name.as_str(), value.to_str()?))).collect();
         let pairs = pairs.map_err(|_: http::header::ToStrError| UNSIGNABLE)?;
-        let request = SignableRequest::new(method, url, pairs.into_iter(), body).map_err(|_| UNSIGNABLE)?;
+        let request =
+            SignableRequest::new(method, url, pairs.into_iter(), body).map_err(|_| UNSIGNABLE)?;
         Ok(sign(request, &parameters).map_err(|_| UNSIGNABLE)?.into_parts().0)
     }
 }

@@ -1,4 +1,5 @@
-//! The web console's server: signs in a browser, and passes its requests on to S3 and the admin API.
+//! The web console's server: signs in a browser, and passes its requests on to S3 and the admin
+//! API.
 //!
 //! ```text
 //!   browser -> api: same site? session? -> sign with the user's keys -> doors: the gateway, or the admin API
@@ -8,18 +9,23 @@
 //! * `session`: who is signed in, and how a request proves it.
 //! * `keys`: signs requests with Signature Version 4.
 //! * `pass`: the two routes that pass requests on, and links to share an object.
-//! * `files`: the page itself. `dist/` holds it as built from `web/`, so that `cargo build` needs no Node.
+//! * `files`: the page itself. `dist/` holds it as built from `web/`, so that `cargo build` needs
+//!   no Node.
 //! * `docs`: the documentation, for everybody.
 //!
-//! The console decides nothing about permissions. It signs each request as the user would, and whoever answers S3 requests and
-//! operators' calls decides as always ([design 0015](../../docs/design/0015-the-console-signs.md)).
+//! The console decides nothing about permissions. It signs each request as the user would, and
+//! whoever answers S3 requests and operators' calls decides as always
+//! ([design 0015](../../docs/design/0015-the-console-signs.md)).
 //!
 //! Invariants:
-//! * Every route but signing in needs a session. None answers a request that another site's page has caused.
-//! * Secrets stay in this process. The browser has only the cookie and the token of its session. Neither works alone.
+//! * Every route but signing in needs a session. None answers a request that another site's page
+//!   has caused.
+//! * Secrets stay in this process. The browser has only the cookie and the token of its session.
+//!   Neither works alone.
 //! * No object is shown as a page or run as a script of the console, whatever it says of itself.
 //!
-//! Not here: the listener (the caller serves the router), S3 and the admin API ([`Doors`] leads there).
+//! Not here: the listener (the caller serves the router), S3 and the admin API ([`Doors`] leads
+//! there).
 
 mod docs;
 mod files;
@@ -41,7 +47,8 @@ pub use session::CONSOLE_HEADER;
 /// The ways from the console to what it shows.
 #[async_trait]
 pub trait Doors: Send + Sync {
-    /// Answers a signed S3 request as the S3 port does. `peer` is the other end of the browser's connection.
+    /// Answers a signed S3 request as the S3 port does. `peer` is the other end of the browser's
+    /// connection.
     async fn s3(&self, request: Request, peer: IpAddr) -> Response;
     /// Answers a signed call of the admin API.
     async fn admin(&self, request: Request) -> Response;
@@ -52,7 +59,8 @@ pub trait Doors: Send + Sync {
 pub struct Settings {
     /// The region that requests are signed for.
     pub region: String,
-    /// The URL of S3 in shared links. None if it is the S3 port under the name by which the browser found the console.
+    /// The URL of S3 in shared links. None if it is the S3 port under the name by which the browser
+    /// found the console.
     pub s3_url: Option<String>,
     /// `http` or `https`, as the S3 port speaks it.
     pub s3_scheme: &'static str,

@@ -1,7 +1,9 @@
-//! Passes requests on to S3 and the admin API, signed by their user's keys, and makes links to share an object.
+//! Passes requests on to S3 and the admin API, signed by their user's keys, and makes links to
+//! share an object.
 //!
-//! The target of such a request is one query parameter: `/api/s3?to=/bucket/key%3FversionId%3D...`. In a path, browsers and proxies
-//! would resolve `..` and merge slashes, and both may stand in a key.
+//! The target of such a request is one query parameter: `/api/s3?to=/bucket/key%3FversionId%3D...`.
+//! In a path, browsers and proxies would resolve `..` and merge slashes, and both may stand in a
+//! key.
 
 use std::time::Duration;
 
@@ -11,9 +13,9 @@ use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::response::IntoResponse;
 use http::header::{
-    CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH, CONTENT_SECURITY_POLICY,
-    CONTENT_TYPE, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, RANGE,
-    USER_AGENT, X_CONTENT_TYPE_OPTIONS,
+    CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH,
+    CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH,
+    IF_RANGE, IF_UNMODIFIED_SINCE, RANGE, USER_AGENT, X_CONTENT_TYPE_OPTIONS,
 };
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
@@ -24,8 +26,8 @@ use crate::Settings;
 use crate::refusal::Refusal;
 use crate::routes::{Answer, Call, Console, json, read_body};
 
-/// The headers of a browser's request that S3 gets, besides `x-amz-`. Browsers add others by themselves, and some of them, such as
-/// Cache-Control, would be stored with an object.
+/// The headers of a browser's request that S3 gets, besides `x-amz-`. Browsers add others by
+/// themselves, and some of them, such as Cache-Control, would be stored with an object.
 const PASSED: [HeaderName; 12] = [
     CONTENT_DISPOSITION,
     CONTENT_ENCODING,
@@ -63,7 +65,8 @@ pub(crate) async fn s3(console: &Console, call: Call) -> Answer {
             headers.append(name, value.clone());
         }
     }
-    // The gateway reads the body as it comes, so its digest is not known yet. It never leaves this process.
+    // The gateway reads the body as it comes, so its digest is not known yet. It never leaves this
+    // process.
     call.session.keys.sign(
         head.method.as_str(),
         target.as_str(),
@@ -95,14 +98,17 @@ pub(crate) fn ticket(call: &Call) -> Answer {
     Ok(Json(serde_json::json!({ "ticket": ticket })).into_response())
 }
 
-/// Keeps a browser from showing an object as a page of the console, or running it as its script: whoever may write an object would
-/// otherwise act for all who open it.
+/// Keeps a browser from showing an object as a page of the console, or running it as its script:
+/// whoever may write an object would otherwise act for all who open it.
 fn disarm(method: &Method, headers: &mut HeaderMap) {
-    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
+    headers
+        .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let content_type =
+        headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
     // Of several types in one header, browsers take the last.
-    let is_media = MEDIA.iter().any(|kind| content_type.starts_with(kind)) && !content_type.contains(',');
+    let is_media =
+        MEDIA.iter().any(|kind| content_type.starts_with(kind)) && !content_type.contains(',');
     // The answer to a HEAD tells the real type and has no body.
     if *method != Method::HEAD && !is_media {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
@@ -120,14 +126,21 @@ pub(crate) async fn admin(console: &Console, call: Call) -> Answer {
     let target = format!("{target}{joint}challenge={}", String::from_utf8_lossy(&challenge));
     let (head, body) = call.request.into_parts();
     let body = read_body(body, CALL_BYTES_MAX).await?;
-    // The admin API takes a signature only once, and those of two equal calls in the same second would be equal.
+    // The admin API takes a signature only once, and those of two equal calls in the same second
+    // would be equal.
     let nonce = HeaderValue::from(u64::from_le_bytes(wire::random::array()));
     let mut headers = HeaderMap::from_iter([(NONCE, nonce)]);
-    call.session.keys.sign(head.method.as_str(), &target, &mut headers, SignableBody::Bytes(&body))?;
+    call.session.keys.sign(
+        head.method.as_str(),
+        &target,
+        &mut headers,
+        SignableBody::Bytes(&body),
+    )?;
     let mut request = Request::new(Body::from(body));
     *request.method_mut() = head.method;
     *request.headers_mut() = headers;
-    // If there is no admin API here, its answer to the question was a text that is no part of a URL.
+    // If there is no admin API here, its answer to the question was a text that is no part of a
+    // URL.
     *request.uri_mut() = target.parse().map_err(|_| Refusal::Unavailable)?;
     Ok(console.doors.admin(request).await)
 }

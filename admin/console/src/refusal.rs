@@ -37,6 +37,7 @@ impl IntoResponse for Refusal {
             Self::NoRoute => (StatusCode::NOT_FOUND, "no_route"),
             Self::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
         };
-        (status, Json(serde_json::json!({ "code": code, "message": self.to_string() }))).into_response()
+        (status, Json(serde_json::json!({ "code": code, "message": self.to_string() })))
+            .into_response()
     }
 }

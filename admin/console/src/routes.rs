@@ -4,10 +4,11 @@
 //!   another site's? -> signing in, or a session -> the route -> its handler
 //! ```
 //!
-//! A page of another site can make a browser send requests here, with the cookie if it is on the same host. Browsers mark
-//! such requests with `Sec-Fetch-Site`. Those that change something also need [`CONSOLE_HEADER`], which no other site's page
-//! can add. Neither depends on the console's own address, so it works behind any proxy and under any path: only the part after
-//! the last `/api/` counts.
+//! A page of another site can make a browser send requests here, with the cookie if it is on the
+//! same host. Browsers mark such requests with `Sec-Fetch-Site`. Those that change something also
+//! need [`CONSOLE_HEADER`], which no other site's page can add. Neither depends on the console's
+//! own address, so it works behind any proxy and under any path: only the part after the last
+//! `/api/` counts.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
@@ -133,26 +134,33 @@ async fn perform(console: Arc<Console>, path: &str, request: Request) -> Answer 
     if let Some(seat) = request.extensions().get::<Seat>() {
         seat.take(session.keys.access_key());
     }
-    let route = ROUTES.iter().find(|route| route.path == path && route.methods.contains(request.method()));
+    let route =
+        ROUTES.iter().find(|route| route.path == path && route.methods.contains(request.method()));
     let handler = route.ok_or(Refusal::NoRoute)?.handler;
     handler(console, Call { session, peer, request }).await
 }
 
 /// Returns the session of a request. A ticket can replace the token only for reading from S3.
-fn find_session(sessions: &Sessions, path: &str, request: &Request) -> Result<Arc<Session>, Refusal> {
+fn find_session(
+    sessions: &Sessions,
+    path: &str,
+    request: &Request,
+) -> Result<Arc<Session>, Refusal> {
     let is_download = path == "/api/s3" && [Method::GET, Method::HEAD].contains(request.method());
     match pass::split_ticket(request.uri()) {
-        (_, Some(ticket)) if is_download => {
-            sessions.find_by_ticket(request.headers(), pass::target_of(request.uri())?.as_str(), ticket)
-        }
+        (_, Some(ticket)) if is_download => sessions.find_by_ticket(
+            request.headers(),
+            pass::target_of(request.uri())?.as_str(),
+            ticket,
+        ),
         _ => sessions.find(request.headers()),
     }
 }
 
 /// Refuses a request that a page of another site has caused.
 fn refuse_foreign(method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
-    // `none` is a person who opened a bookmark. `same-site` may be another program on this host. Browsers leave the header out
-    // for plain HTTP, but then no other site can read the answer.
+    // `none` is a person who opened a bookmark. `same-site` may be another program on this host.
+    // Browsers leave the header out for plain HTTP, but then no other site can read the answer.
     let site = headers.get("sec-fetch-site").map(HeaderValue::as_bytes);
     let is_own = matches!(site, None | Some(b"same-origin" | b"none"));
     let is_reading = [Method::GET, Method::HEAD].contains(method);
@@ -173,7 +181,8 @@ pub(crate) async fn read_body(mut body: Body, bytes_max: usize) -> Result<Vec<u8
             if bytes.len() + data.len() > bytes_max {
                 return Err(Refusal::BadRequest("The body is too long."));
             }
-            // The data is copied, because a frame of one byte can keep a whole buffer of the connection in memory.
+            // The data is copied, because a frame of one byte can keep a whole buffer of the
+            // connection in memory.
             bytes.extend_from_slice(data);
         }
         Ok(bytes)
@@ -221,7 +230,8 @@ async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> Answer {
 
     tracing::info!(access_key = keys.access_key(), %peer, "signed in to the console");
     console.sessions.end(&head.headers);
-    let came_by_https = head.headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
+    let came_by_https =
+        head.headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https");
     let (cookie, token) = console.sessions.begin(keys, console.settings.is_secure || came_by_https);
     Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, cookie)], [(CONSOLE_HEADER, token)]).into_response())
 }

@@ -1,16 +1,20 @@
-//! Who is signed in. Sessions and their keys are kept in memory alone, so they end with the process at the latest.
+//! Who is signed in. Sessions and their keys are kept in memory alone, so they end with the process
+//! at the latest.
 //!
-//! Browsers send a cookie to every port of a host, so the cookie only names a session. A request must also show the session's
-//! token, which the page keeps in the storage of its origin. Previews and downloads cannot send headers. Their URLs carry a ticket
-//! instead, which is valid for reading one target in one session.
+//! Browsers send a cookie to every port of a host, so the cookie only names a session. A request
+//! must also show the session's token, which the page keeps in the storage of its origin. Previews
+//! and downloads cannot send headers. Their URLs carry a ticket instead, which is valid for reading
+//! one target in one session.
 //!
 //! Invariants:
-//! * A session ends after [`SESSION_MS`], when its user signs out, or when the user has begun [`SESSIONS_PER_KEY_MAX`] newer ones.
-//!   Its keys are checked with every request anyway, so a key that is taken away stops working at once.
+//! * A session ends after [`SESSION_MS`], when its user signs out, or when the user has begun
+//!   [`SESSIONS_PER_KEY_MAX`] newer ones. Its keys are checked with every request anyway, so a key
+//!   that is taken away stops working at once.
 //! * Signing in always makes a new session, so nobody can prepare one for somebody else.
 //! * No session is found or ended by its cookie alone.
 //!
-//! Not here: whether keys are right (see `routes`), the limit of wrong secrets (the gateway applies it).
+//! Not here: whether keys are right (see `routes`), the limit of wrong secrets (the gateway applies
+//! it).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,17 +29,19 @@ use wire::clock;
 use crate::keys::Keys;
 use crate::refusal::Refusal;
 
-/// The header with the token of a session, both in the answer to signing in and in later requests. Signing in needs it with any value.
+/// The header with the token of a session, both in the answer to signing in and in later requests.
+/// Signing in needs it with any value.
 pub const CONSOLE_HEADER: &str = "x-ferrozone-console";
-/// The cookie with the name of a session. It has no path, so a browser sends it only to the folder of the API. But it does so for
-/// every port of the host.
+/// The cookie with the name of a session. It has no path, so a browser sends it only to the folder
+/// of the API. But it does so for every port of the host.
 const COOKIE_NAME: &str = "ferrozone-session";
 /// How long a session lasts: a working day.
 const SESSION_MS: u64 = 12 * 3_600_000;
 /// Maximum number of sessions with the same access key. The oldest one ends for a new one.
 const SESSIONS_PER_KEY_MAX: usize = 32;
 
-/// SHA-256 of a text. Names, tokens and tickets are compared by their digests, so the time that takes reveals nothing about them.
+/// SHA-256 of a text. Names, tokens and tickets are compared by their digests, so the time that
+/// takes reveals nothing about them.
 type Digested = [u8; 32];
 
 /// A signed-in user.
@@ -64,8 +70,10 @@ impl Sessions {
         let now_ms = session.began_ms;
         let mut open = self.open.lock();
         open.retain(|_, session| session.is_open(now_ms));
-        let same = open.iter().filter(|(_, other)| other.keys.access_key() == session.keys.access_key());
-        let same: Vec<(u64, Digested)> = same.map(|(name, other)| (other.began_ms, *name)).collect();
+        let same =
+            open.iter().filter(|(_, other)| other.keys.access_key() == session.keys.access_key());
+        let same: Vec<(u64, Digested)> =
+            same.map(|(name, other)| (other.began_ms, *name)).collect();
         if same.len() >= SESSIONS_PER_KEY_MAX
             && let Some((_, oldest)) = same.iter().min()
         {
@@ -91,17 +99,22 @@ impl Sessions {
         self.find_by(headers, |session| digest(&session.ticket(target)) == digest(ticket))
     }
 
-    /// Other programs on this host can add cookies that name other sessions. `is_proven` holds for none of those.
+    /// Other programs on this host can add cookies that name other sessions. `is_proven` holds for
+    /// none of those.
     fn find_by(
         &self,
         headers: &HeaderMap,
         is_proven: impl Fn(&Session) -> bool,
     ) -> Result<Arc<Session>, Refusal> {
-        let mut named = names(headers).filter_map(|name| self.open.lock().get(&digest(name)).cloned());
-        named.find(|session| session.is_open(steady_ms()) && is_proven(session)).ok_or(Refusal::NoSession)
+        let mut named =
+            names(headers).filter_map(|name| self.open.lock().get(&digest(name)).cloned());
+        named
+            .find(|session| session.is_open(steady_ms()) && is_proven(session))
+            .ok_or(Refusal::NoSession)
     }
 
-    /// Ends the session whose cookie and token a request has. Returns the value of `Set-Cookie` that removes its name.
+    /// Ends the session whose cookie and token a request has. Returns the value of `Set-Cookie`
+    /// that removes its name.
     pub(crate) fn end(&self, headers: &HeaderMap) -> String {
         if let Ok(session) = self.find(headers) {
             self.open.lock().retain(|_, other| !Arc::ptr_eq(other, &session));
@@ -113,7 +126,8 @@ impl Sessions {
 impl Session {
     /// Returns the ticket for reading an S3 target in this session.
     pub(crate) fn ticket(&self, target: &str) -> String {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.token).expect("HMAC takes keys of any size");
+        let mut mac =
+            Hmac::<Sha256>::new_from_slice(&self.token).expect("HMAC takes keys of any size");
         mac.update(target.as_bytes());
         hex::encode(mac.finalize().into_bytes())
     }
@@ -123,10 +137,12 @@ impl Session {
     }
 }
 
-/// Returns the names of sessions in a request. Other programs on the same host may have set some, too.
+/// Returns the names of sessions in a request. Other programs on the same host may have set some,
+/// too.
 fn names(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let pairs = cookies.flat_map(|text| text.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    let pairs =
+        cookies.flat_map(|text| text.split(';')).filter_map(|pair| pair.trim().split_once('='));
     pairs.filter(|(name, _)| *name == COOKIE_NAME).map(|(_, value)| value)
 }
 
@@ -168,14 +184,17 @@ mod tests {
         sessions.end(&first);
         assert_eq!(sessions.find(&first).err(), Some(Refusal::NoSession));
 
-        assert!(session("a", 5).is_open(4 + SESSION_MS) && !session("a", 5).is_open(5 + SESSION_MS));
+        assert!(
+            session("a", 5).is_open(4 + SESSION_MS) && !session("a", 5).is_open(5 + SESSION_MS)
+        );
 
         let now_ms = steady_ms();
         sessions.insert("other", session("b", now_ms));
         for number in 0..=SESSIONS_PER_KEY_MAX as u64 {
             sessions.insert(&number.to_string(), session("a", now_ms + number));
         }
-        let is_known = |name: &str| sessions.find(&cookie(&format!("{COOKIE_NAME}={name}"))).is_ok();
+        let is_known =
+            |name: &str| sessions.find(&cookie(&format!("{COOKIE_NAME}={name}"))).is_ok();
         assert!(!is_known("0") && is_known("1") && is_known("other"));
     }
 }

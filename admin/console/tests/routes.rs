@@ -1,4 +1,5 @@
-//! Crosses every route with the ways to be let in, and checks what reaches S3 and the admin API and what comes back.
+//! Crosses every route with the ways to be let in, and checks what reaches S3 and the admin API and
+//! what comes back.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
@@ -30,7 +31,8 @@ impl Doors for Fake {
         let (head, body) = request.into_parts();
         let proof = head.headers[AUTHORIZATION].to_str().unwrap().to_owned();
         let body = to_bytes(body, 100).await.unwrap();
-        let head_type = head.headers.get("x-amz-meta-type").map(|value| value.to_str().unwrap().to_owned());
+        let head_type =
+            head.headers.get("x-amz-meta-type").map(|value| value.to_str().unwrap().to_owned());
         self.seen.lock().push(head);
         if proof.contains("Credential=wrong/") {
             return (StatusCode::FORBIDDEN, "<Error><Code>SignatureDoesNotMatch</Code></Error>")
@@ -40,7 +42,8 @@ impl Doors for Fake {
             return StatusCode::TOO_MANY_REQUESTS.into_response();
         }
         if proof.contains("Credential=limited/") {
-            return (StatusCode::FORBIDDEN, "<Error><Code>AccessDenied</Code></Error>").into_response();
+            return (StatusCode::FORBIDDEN, "<Error><Code>AccessDenied</Code></Error>")
+                .into_response();
         }
         let content_type = head_type.unwrap_or_else(|| "text/html".to_owned());
         ([(CONTENT_TYPE, content_type)], body).into_response()
@@ -56,8 +59,13 @@ impl Doors for Fake {
 
 fn console() -> (Arc<Fake>, Router) {
     let fake = Arc::new(Fake::default());
-    let settings =
-        Settings { region: "r".to_owned(), s3_url: None, s3_scheme: "http", s3_port: 9000, is_secure: false };
+    let settings = Settings {
+        region: "r".to_owned(),
+        s3_url: None,
+        s3_scheme: "http",
+        s3_port: 9000,
+        is_secure: false,
+    };
     (fake.clone(), router(fake, settings))
 }
 
@@ -81,7 +89,10 @@ async fn session(console: &Router) -> (String, String) {
     assert_eq!(answer.status(), StatusCode::NO_CONTENT);
     let set = answer.headers()[SET_COOKIE].to_str().unwrap();
     assert!(set.ends_with("; HttpOnly; SameSite=Strict"), "{set}");
-    (set.split(';').next().unwrap().to_owned(), answer.headers()[CONSOLE_HEADER].to_str().unwrap().to_owned())
+    (
+        set.split(';').next().unwrap().to_owned(),
+        answer.headers()[CONSOLE_HEADER].to_str().unwrap().to_owned(),
+    )
 }
 
 async fn text(answer: Response) -> String {
@@ -105,7 +116,11 @@ async fn no_route_answers_strangers_or_other_sites() {
             console.clone().oneshot(request(method, path, headers, "{}")).await.unwrap().status()
         };
         let own = (CONSOLE_HEADER, token.as_str());
-        assert_eq!(status(&[own]).await, StatusCode::UNAUTHORIZED, "{method} {path} without a session");
+        assert_eq!(
+            status(&[own]).await,
+            StatusCode::UNAUTHORIZED,
+            "{method} {path} without a session"
+        );
         assert_eq!(
             status(&[own, ("cookie", &forged)]).await,
             StatusCode::UNAUTHORIZED,
@@ -113,17 +128,27 @@ async fn no_route_answers_strangers_or_other_sites() {
         );
         for site in ["cross-site", "same-site", "?"] {
             let headers = [own, ("cookie", &cookie), ("sec-fetch-site", site)];
-            assert_eq!(status(&headers).await, StatusCode::FORBIDDEN, "{method} {path} from {site}");
+            assert_eq!(
+                status(&headers).await,
+                StatusCode::FORBIDDEN,
+                "{method} {path} from {site}"
+            );
         }
         if ![Method::GET, Method::HEAD].contains(method) {
             let status = status(&[("cookie", &cookie)]).await;
-            assert_eq!(status, StatusCode::FORBIDDEN, "{method} {path} from a form of another site");
+            assert_eq!(
+                status,
+                StatusCode::FORBIDDEN,
+                "{method} {path} from a form of another site"
+            );
         }
     }
     assert_eq!(fake.seen.lock().len(), 0, "a refused request went on");
     let body = "{\"access_key\":\"user\",\"secret_key\":\"s\"}";
-    for headers in [&[][..], &[(CONSOLE_HEADER, token.as_str()), ("sec-fetch-site", "cross-site")]] {
-        let answer = console.clone().oneshot(request(&SIGN_IN.0, SIGN_IN.1, headers, body)).await.unwrap();
+    for headers in [&[][..], &[(CONSOLE_HEADER, token.as_str()), ("sec-fetch-site", "cross-site")]]
+    {
+        let answer =
+            console.clone().oneshot(request(&SIGN_IN.0, SIGN_IN.1, headers, body)).await.unwrap();
         assert_eq!(answer.status(), StatusCode::FORBIDDEN, "signing in from another site");
     }
 }
@@ -133,7 +158,9 @@ async fn signing_in_needs_keys_that_s3_accepts() {
     let (_, console) = console();
     let refused = sign_in(&console, "wrong").await;
     assert_eq!(refused.status(), StatusCode::FORBIDDEN);
-    assert!(!refused.headers().contains_key(SET_COOKIE) && text(refused).await.contains("wrong_keys"));
+    assert!(
+        !refused.headers().contains_key(SET_COOKIE) && text(refused).await.contains("wrong_keys")
+    );
     let limited = sign_in(&console, "limited").await;
     assert_eq!(limited.status(), StatusCode::NO_CONTENT, "a user who may not list buckets");
     assert_eq!(sign_in(&console, "throttled").await.status(), StatusCode::TOO_MANY_REQUESTS);
@@ -145,7 +172,8 @@ async fn the_cookie_opens_no_route_and_a_ticket_only_its_own_target() {
     let (cookie, token) = session(&console).await;
     let (other_cookie, other_token) = session(&console).await;
     let send = async |method: &Method, path: &str, cookie: &str, token: &str| {
-        let headers = [("cookie", cookie), (CONSOLE_HEADER, token), ("sec-fetch-site", "same-origin")];
+        let headers =
+            [("cookie", cookie), (CONSOLE_HEADER, token), ("sec-fetch-site", "same-origin")];
         let body = r#"{"access_key":"thief","secret_key":"s"}"#;
         console.clone().oneshot(request(method, path, &headers, body)).await.unwrap()
     };
@@ -168,7 +196,11 @@ async fn the_cookie_opens_no_route_and_a_ticket_only_its_own_target() {
                     assert_eq!(status, if is_open { 200 } else { 401 }, "{method} {path}");
                 }
                 for cookie in ["", &other_cookie] {
-                    assert_eq!(send(method, &path, cookie, &token).await.status(), 401, "{method} {path}");
+                    assert_eq!(
+                        send(method, &path, cookie, &token).await.status(),
+                        401,
+                        "{method} {path}"
+                    );
                 }
             }
         }
@@ -179,17 +211,26 @@ async fn the_cookie_opens_no_route_and_a_ticket_only_its_own_target() {
 async fn a_session_ends_when_its_user_signs_out() {
     let (_, console) = console();
     let (cookie, token) = session(&console).await;
-    let headers =
-        [(CONSOLE_HEADER, token.as_str()), ("cookie", cookie.as_str()), ("host", "store.test:9003")];
-    let who = console.clone().oneshot(request(&Method::GET, "/api/session", &headers, "")).await.unwrap();
+    let headers = [
+        (CONSOLE_HEADER, token.as_str()),
+        ("cookie", cookie.as_str()),
+        ("host", "store.test:9003"),
+    ];
+    let who =
+        console.clone().oneshot(request(&Method::GET, "/api/session", &headers, "")).await.unwrap();
     let who = text(who).await;
     assert!(
         who.contains("\"user\"") && who.contains("http://store.test:9000") && !who.contains(SECRET),
         "{who}"
     );
-    let out = console.clone().oneshot(request(&Method::DELETE, "/api/session", &headers, "")).await.unwrap();
+    let out = console
+        .clone()
+        .oneshot(request(&Method::DELETE, "/api/session", &headers, ""))
+        .await
+        .unwrap();
     assert_eq!(out.status(), StatusCode::NO_CONTENT);
-    let who = console.clone().oneshot(request(&Method::GET, "/api/session", &headers, "")).await.unwrap();
+    let who =
+        console.clone().oneshot(request(&Method::GET, "/api/session", &headers, "")).await.unwrap();
     assert_eq!(who.status(), StatusCode::UNAUTHORIZED);
 }
 
@@ -208,7 +249,8 @@ async fn s3_gets_the_target_as_it_is_and_nothing_else_of_the_browser() {
     ];
     // Below a path, as behind a proxy.
     let path = "/below/a/path/api/s3?to=%2Fb%2F..%2F%2F%252Fk%3FversionId%3D1%26tagging%3D";
-    let answer = console.clone().oneshot(request(&Method::PUT, path, &headers, "body")).await.unwrap();
+    let answer =
+        console.clone().oneshot(request(&Method::PUT, path, &headers, "body")).await.unwrap();
     let head = fake.seen.lock().pop().unwrap();
     assert_eq!(
         (head.method, head.uri.to_string().as_str()),
@@ -216,17 +258,32 @@ async fn s3_gets_the_target_as_it_is_and_nothing_else_of_the_browser() {
     );
     let mut names: Vec<&str> = head.headers.keys().map(|name| name.as_str()).collect();
     names.sort_unstable();
-    let own = ["authorization", "content-type", "host", "x-amz-content-sha256", "x-amz-date", "x-amz-meta-a"];
+    let own = [
+        "authorization",
+        "content-type",
+        "host",
+        "x-amz-content-sha256",
+        "x-amz-date",
+        "x-amz-meta-a",
+    ];
     assert_eq!(names, [&own[..], &["x-forwarded-for"]].concat());
-    assert!(head.headers[AUTHORIZATION].to_str().unwrap().starts_with("AWS4-HMAC-SHA256 Credential=user/"));
+    assert!(
+        head.headers[AUTHORIZATION]
+            .to_str()
+            .unwrap()
+            .starts_with("AWS4-HMAC-SHA256 Credential=user/")
+    );
     // An object that says it is a page must not become one.
     assert_eq!(answer.headers()[CONTENT_TYPE], "application/octet-stream");
     assert_eq!(answer.headers()[CONTENT_SECURITY_POLICY], "sandbox; default-src 'none'");
     assert_eq!(text(answer).await, "body");
 
-    for bad in ["", "?to=", "?to=bucket", "?to=http://elsewhere/", "?to=/%00", "?to=/%FF", "?x=1&to=/b"] {
+    for bad in
+        ["", "?to=", "?to=bucket", "?to=http://elsewhere/", "?to=/%00", "?to=/%FF", "?x=1&to=/b"]
+    {
         let path = format!("/api/s3{bad}");
-        let answer = console.clone().oneshot(request(&Method::GET, &path, &headers, "")).await.unwrap();
+        let answer =
+            console.clone().oneshot(request(&Method::GET, &path, &headers, "")).await.unwrap();
         assert_eq!(answer.status(), StatusCode::BAD_REQUEST, "{bad}");
     }
     assert_eq!(fake.seen.lock().len(), 1, "only signing in");
@@ -246,8 +303,11 @@ async fn only_media_keep_their_type() {
         ("Image/png", other),
         ("", other),
     ] {
-        let headers =
-            [("cookie", cookie.as_str()), (CONSOLE_HEADER, token.as_str()), ("x-amz-meta-type", given)];
+        let headers = [
+            ("cookie", cookie.as_str()),
+            (CONSOLE_HEADER, token.as_str()),
+            ("x-amz-meta-type", given),
+        ];
         let get = request(&Method::GET, "/api/s3?to=/b/k", &headers, "");
         let answer = console.clone().oneshot(get).await.unwrap();
         assert_eq!(answer.headers()[CONTENT_TYPE], shown, "{given}");
@@ -283,14 +343,23 @@ async fn operators_calls_carry_the_challenge_and_sign_the_body() {
 async fn a_link_expires_and_holds_no_secret() {
     let (_, console) = console();
     let (cookie, token) = session(&console).await;
-    let headers = [("cookie", cookie.as_str()), (CONSOLE_HEADER, token.as_str()), ("host", "[::1]:9003")];
+    let headers =
+        [("cookie", cookie.as_str()), (CONSOLE_HEADER, token.as_str()), ("host", "[::1]:9003")];
     let share = async |expires_s: u64| {
         let body = format!("{{\"to\":\"/b/a%20b?versionId=1\",\"expires_s\":{expires_s}}}");
-        console.clone().oneshot(request(&Method::POST, "/api/share", &headers, &body)).await.unwrap()
+        console
+            .clone()
+            .oneshot(request(&Method::POST, "/api/share", &headers, &body))
+            .await
+            .unwrap()
     };
     let link = text(share(60).await).await;
     assert!(link.contains("http://[::1]:9000/b/a%20b?versionId=1&X-Amz-Algorithm="), "{link}");
-    assert!(link.contains("X-Amz-Expires=60") && link.contains("X-Amz-Signature=") && !link.contains(SECRET));
+    assert!(
+        link.contains("X-Amz-Expires=60")
+            && link.contains("X-Amz-Signature=")
+            && !link.contains(SECRET)
+    );
     for expires_s in [0, 7 * 24 * 3600 + 1] {
         assert_eq!(share(expires_s).await.status(), StatusCode::BAD_REQUEST);
     }
@@ -304,7 +373,8 @@ async fn the_page_loads_nothing_from_elsewhere() {
         assert_eq!(answer.status(), StatusCode::OK, "{path}");
         let policy = answer.headers()[CONTENT_SECURITY_POLICY].to_str().unwrap();
         assert!(
-            policy.starts_with("default-src 'none'; script-src 'self'") && !policy.contains("unsafe"),
+            policy.starts_with("default-src 'none'; script-src 'self'")
+                && !policy.contains("unsafe"),
             "{policy}"
         );
     }

@@ -1,7 +1,8 @@
 //! Says why a gateway refused a request, and whether a user may do something.
 //!
-//! Each gateway remembers its own refusals, and a client does not learn which one answered. So all are asked for a
-//! refusal. What a user may do can be asked anywhere, because all gateways decide by the same rules.
+//! Each gateway remembers its own refusals, and a client does not learn which one answered. So all
+//! are asked for a refusal. What a user may do can be asked anywhere, because all gateways decide
+//! by the same rules.
 //!
 //! Not here: the rules and the reasons (`auth`, `gateway`).
 
@@ -90,8 +91,10 @@ pub(crate) async fn explain(operators: &Operators, call: &Call) -> Answer {
             asked.join(", ")
         )));
     }
-    let message =
-        format!("no answer from {}; no other gateway refused request {id} lately", silent.join(", "));
+    let message = format!(
+        "no answer from {}; no other gateway refused request {id} lately",
+        silent.join(", ")
+    );
     Err(ApiError::Failed { service: "gateway", failure: Failure::new(Status::Retry, message) })
 }
 
@@ -102,7 +105,9 @@ pub(crate) async fn check(operators: &Operators, call: &Call) -> Answer {
     while let Some((name, answer)) = answers.next().await {
         match answer {
             Ok(decision) => return json(decision),
-            Err(CallError::Failed(other)) => failure = Failure::new(other.status, format!("{name}: {other}")),
+            Err(CallError::Failed(other)) => {
+                failure = Failure::new(other.status, format!("{name}: {other}"))
+            }
             Err(rejected) => return Err(ApiError::om(rejected)),
         }
     }

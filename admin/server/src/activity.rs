@@ -1,7 +1,7 @@
 //! Shows what all gateways have done lately: numbers over time, and the latest requests.
 //!
-//! Each gateway remembers its own requests since it started. Here they are added up. A gateway that does not answer is named
-//! and left out, because a page about a broken cluster must always come.
+//! Each gateway remembers its own requests since it started. Here they are added up. A gateway that
+//! does not answer is named and left out, because a page about a broken cluster must always come.
 //!
 //! Not here: what gateways remember (`gateway`).
 
@@ -73,7 +73,11 @@ fn add_up(
     let first_ms = end_ms
         .saturating_sub(period_ms * span.periods() as u64)
         .max(since_ms - since_ms % period_ms)
-        .max((after_ms - after_ms % period_ms).saturating_add(if after_ms == 0 { 0 } else { period_ms }));
+        .max((after_ms - after_ms % period_ms).saturating_add(if after_ms == 0 {
+            0
+        } else {
+            period_ms
+        }));
     // Periods without requests are shown as well, so that charts have no gaps.
     let starts = (first_ms..end_ms).step_by(period_ms as usize);
     let mut periods: BTreeMap<UnixMs, Period> =
@@ -139,14 +143,19 @@ pub(crate) async fn list_requests(operators: &Operators, call: &Call) -> Answer 
     let status = text("status");
     let digits = status.trim_end_matches(['x', 'X']);
     if status.len() > 3 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(ApiError::BadRequest(format!("status={status}: give a status like 404, or 4xx")));
+        return Err(ApiError::BadRequest(format!(
+            "status={status}: give a status like 404, or 4xx"
+        )));
     }
     let max = call.max()?;
     let is_without_pages = call.text("pages") == Some("false");
-    let filter = ListRequests { text: text("text"), status: digits.to_owned(), max, is_without_pages };
+    let filter =
+        ListRequests { text: text("text"), status: digits.to_owned(), max, is_without_pages };
     let (answers, silent) = collect(operators, call, &filter).await?;
     let of_gateway = |(gateway, requests): (String, Vec<_>)| {
-        requests.into_iter().map(move |request| GatewayRequest { gateway: gateway.clone(), request })
+        requests
+            .into_iter()
+            .map(move |request| GatewayRequest { gateway: gateway.clone(), request })
     };
     let mut requests: Vec<GatewayRequest> = answers.into_iter().flat_map(of_gateway).collect();
     requests.sort_by_key(|request| std::cmp::Reverse(request.request.answered_ms));
@@ -177,9 +186,18 @@ mod tests {
         let found = add_up(answers.clone(), Vec::new(), Span::Hour, 0, 65_000);
         let counts: Vec<(u64, u64)> =
             found.periods.iter().map(|period| (period.start_ms, period.requests)).collect();
-        assert_eq!(counts, [(20_000, 1), (30_000, 0), (40_000, 0), (50_000, 2)], "60,000 is not over");
-        assert_eq!((found.since_ms, found.total.requests, found.total.client_errors), (25_000, 3, 3));
-        assert!(found.total.latency["all"].p99_us > 500_000 && found.total.latency["read"].p50_us < 200);
+        assert_eq!(
+            counts,
+            [(20_000, 1), (30_000, 0), (40_000, 0), (50_000, 2)],
+            "60,000 is not over"
+        );
+        assert_eq!(
+            (found.since_ms, found.total.requests, found.total.client_errors),
+            (25_000, 3, 3)
+        );
+        assert!(
+            found.total.latency["all"].p99_us > 500_000 && found.total.latency["read"].p50_us < 200
+        );
         assert!(found.periods[1].latency.is_empty());
         let later = add_up(answers, Vec::new(), Span::Hour, 40_000, 65_000);
         assert_eq!(later.periods, found.periods[3..]);

@@ -1,4 +1,5 @@
-//! What the handlers of the admin API share: the services that they call, the parts of a call, and the form of an answer.
+//! What the handlers of the admin API share: the services that they call, the parts of a call, and
+//! the form of an answer.
 //!
 //! Not here: the routes (see `routes`).
 
@@ -23,7 +24,8 @@ use crate::backup::Backups;
 use crate::error::ApiError;
 use crate::proof::{Root, Verifier};
 
-/// The path where anybody can ask for this process's challenge (see `proof`). It answers text, which suits shells.
+/// The path where anybody can ask for this process's challenge (see `proof`). It answers text,
+/// which suits shells.
 pub const CHALLENGE_PATH: &str = "/api/v1/challenge";
 /// Number of entries on a page if the call does not say.
 const PAGE_DEFAULT: u32 = 100;
@@ -43,8 +45,9 @@ pub struct Operators {
 }
 
 impl Operators {
-    /// Makes an API for holders of `key` or `root`. `om` and `scm` are clients that find the leader. `root_user` owns
-    /// what is created without an owner. The status warns of disks that are fuller than `disk_full_percent`.
+    /// Makes an API for holders of `key` or `root`. `om` and `scm` are clients that find the
+    /// leader. `root_user` owns what is created without an owner. The status warns of disks that
+    /// are fuller than `disk_full_percent`.
     pub fn new(
         om: Arc<dyn OmService>,
         scm: Arc<dyn ScmService>,
@@ -124,7 +127,8 @@ impl Call {
         self.query.get(name).map(String::as_str).filter(|text| !text.is_empty())
     }
 
-    /// Returns a query parameter, parsed through the type's JSON form: a number, or a word of an enum.
+    /// Returns a query parameter, parsed through the type's JSON form: a number, or a word of an
+    /// enum.
     pub(crate) fn query_as<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, ApiError> {
         self.text(name).map(|text| read_word(name, text)).transpose()
     }
@@ -137,13 +141,15 @@ impl Call {
     /// Returns the body. An empty one reads as `{}`.
     pub(crate) fn body<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
         let body: &[u8] = if self.body.is_empty() { b"{}" } else { &self.body };
-        serde_json::from_slice(body).map_err(|error| ApiError::BadRequest(format!("the body: {error}")))
+        serde_json::from_slice(body)
+            .map_err(|error| ApiError::BadRequest(format!("the body: {error}")))
     }
 }
 
 /// Parses a number, or else a word: `17`, `under_replicated`, a UUID.
 fn read_word<T: DeserializeOwned>(name: &str, text: &str) -> Result<T, ApiError> {
-    let number = text.parse::<u64>().ok().and_then(|number| serde_json::from_value(number.into()).ok());
+    let number =
+        text.parse::<u64>().ok().and_then(|number| serde_json::from_value(number.into()).ok());
     let word = || serde_json::from_value(Value::String(text.to_owned()));
     match number {
         Some(value) => Ok(value),
@@ -156,5 +162,6 @@ pub(crate) type Answer = Result<Value, ApiError>;
 
 /// Turns an answer to JSON.
 pub(crate) fn json(value: impl Serialize) -> Answer {
-    serde_json::to_value(value).map_err(|error| ApiError::Conflict(format!("the answer is no JSON: {error}")))
+    serde_json::to_value(value)
+        .map_err(|error| ApiError::Conflict(format!("the answer is no JSON: {error}")))
 }

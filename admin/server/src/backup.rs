@@ -1,7 +1,7 @@
 //! Streams backups of the groups whose replicas run in this process.
 //!
-//! A backup is as long as the metadata, so the answer is a stream of bytes and not JSON. The stream breaks off if the
-//! metadata cannot be read completely.
+//! A backup is as long as the metadata, so the answer is a stream of bytes and not JSON. The stream
+//! breaks off if the metadata cannot be read completely.
 //!
 //! Not here: the format of a backup (`consensus`), where it is saved (the caller).
 
@@ -51,7 +51,8 @@ async fn begin(operators: &Operators, group: &str, request: Request) -> Result<B
             "no replica of {group} runs here: ask a node whose node.roles has {group}"
         ))
     };
-    let mut pieces = operators.backups().and_then(|backups| backups.begin(group)).ok_or_else(absent)?;
+    let mut pieces =
+        operators.backups().and_then(|backups| backups.begin(group)).ok_or_else(absent)?;
     // If the backup cannot even begin, the answer is an error.
     let first = match pieces.next().await {
         Some(Ok(first)) => first,

@@ -1,15 +1,18 @@
 //! Finds what is damaged, and names the keys that are affected.
 //!
 //! * Keys with data that no datanode can provide. SCM knows the blocks, and OM knows their keys.
-//! * Keys with data that some of their datanodes cannot provide. They are at risk until repair has replaced it.
-//! * Rows of OM that cannot be read. If no other replica has them, the only remedy is to delete the key.
+//! * Keys with data that some of their datanodes cannot provide. They are at risk until repair has
+//!   replaced it.
+//! * Rows of OM that cannot be read. If no other replica has them, the only remedy is to delete the
+//!   key.
 //!
 //! Not here: repair (`scm`).
 
 use std::collections::BTreeSet;
 
 use wire::operator::{
-    DamageScope, DeleteDamagedKey, ListDamagedRows, ListKeysOfBlocks, ListUnreadableBlocks, PAGE_MAX,
+    DamageScope, DeleteDamagedKey, ListDamagedRows, ListKeysOfBlocks, ListUnreadableBlocks,
+    PAGE_MAX,
 };
 
 use crate::api::{Answer, Call, Operators, json};
@@ -30,10 +33,16 @@ pub(crate) async fn find(operators: &Operators, enough: usize) -> Result<Damage,
     let mut at_risk = keys(operators, DamageScope::SomeReplicas, enough).await?;
     at_risk.keys.retain(|key| unreadable.keys.binary_search(key).is_err());
     at_risk.truncate(enough);
-    Ok(Damage { unreadable_keys: unreadable.keys, has_more_keys: unreadable.has_more, rows, at_risk })
+    Ok(Damage {
+        unreadable_keys: unreadable.keys,
+        has_more_keys: unreadable.has_more,
+        rows,
+        at_risk,
+    })
 }
 
-/// Returns the keys of unreadable blocks. The search ends after the page that brings their number to `enough`.
+/// Returns the keys of unreadable blocks. The search ends after the page that brings their number
+/// to `enough`.
 pub(crate) async fn keys(
     operators: &Operators,
     scope: DamageScope,
@@ -48,7 +57,9 @@ pub(crate) async fn keys(
         after = blocks.last().copied();
         if !blocks.is_empty() {
             let named = operators.om(ListKeysOfBlocks { blocks }).await?;
-            keys.extend(named.into_iter().map(|named| KeyRef { bucket: named.bucket, key: named.key }));
+            keys.extend(
+                named.into_iter().map(|named| KeyRef { bucket: named.bucket, key: named.key }),
+            );
         }
         if is_last || keys.len() >= enough {
             has_more_keys |= !is_last;

@@ -1,4 +1,5 @@
-//! Errors of the admin API: a status for programs, a code that never changes, and a message for people.
+//! Errors of the admin API: a status for programs, a code that never changes, and a message for
+//! people.
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
@@ -69,7 +70,9 @@ impl ApiError {
                 Rejection::NoSuchBucket => Self::NotFound("such bucket".to_owned()),
                 Rejection::NoSuchKey => Self::NotFound("such key".to_owned()),
                 Rejection::NoSuchUpload => Self::NotFound("such upload".to_owned()),
-                Rejection::NoSuchEncryptionKey(key) => Self::NotFound(format!("encryption key {key}")),
+                Rejection::NoSuchEncryptionKey(key) => {
+                    Self::NotFound(format!("encryption key {key}"))
+                }
                 Rejection::NoSuchVolume => Self::NotFound("such volume".to_owned()),
                 Rejection::Invalid(message) => Self::BadRequest(message.clone()),
                 _ => Self::Conflict(rejection.to_string()),
@@ -107,7 +110,9 @@ impl ApiError {
                 Status::TooSlow => (StatusCode::REQUEST_TIMEOUT, "too_slow"),
                 // The node's own call was refused, which is not the operator's fault.
                 Status::Denied => (StatusCode::BAD_GATEWAY, "denied_within"),
-                Status::Corrupt | Status::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
+                Status::Corrupt | Status::Internal => {
+                    (StatusCode::INTERNAL_SERVER_ERROR, "internal")
+                }
             },
         }
     }

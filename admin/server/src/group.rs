@@ -29,8 +29,8 @@ fn group(call: &Call) -> Result<Group, ApiError> {
     }
 }
 
-/// Returns the group as its leader sees it, or, without a leader, as any replica does. A replica that waits to be added
-/// or has just been removed may answer too, and knows little.
+/// Returns the group as its leader sees it, or, without a leader, as any replica does. A replica
+/// that waits to be added or has just been removed may answer too, and knows little.
 pub(crate) async fn info(operators: &Operators, group: Group) -> Result<GroupInfo, ApiError> {
     let ask = || async {
         match group {
@@ -78,14 +78,16 @@ pub(crate) async fn promote(operators: &Operators, call: &Call) -> Answer {
 pub(crate) async fn remove(operators: &Operators, call: &Call) -> Answer {
     let force = call.text("force") == Some("true");
     let raft_id = call.path("raft_id")?;
-    if let Some(refusal) = fewer_failures(&info(operators, group(call)?).await?, raft_id).filter(|_| !force) {
+    if let Some(refusal) =
+        fewer_failures(&info(operators, group(call)?).await?, raft_id).filter(|_| !force)
+    {
         return Err(ApiError::Conflict(refusal));
     }
     change(operators, call, MembershipChange::Remove { raft_id, force }).await
 }
 
-/// Returns the reason not to remove a member: the group would survive fewer failures than now. Removing a member that
-/// does not answer costs nothing, nor does going from two voters to one.
+/// Returns the reason not to remove a member: the group would survive fewer failures than now.
+/// Removing a member that does not answer costs nothing, nor does going from two voters to one.
 fn fewer_failures(group: &GroupInfo, raft_id: u64) -> Option<String> {
     let voters = || group.members.iter().filter(|member| member.role == MemberRole::Voter);
     let active = |member: &&MemberInfo| member.is_active != Some(false);
@@ -95,8 +97,8 @@ fn fewer_failures(group: &GroupInfo, raft_id: u64) -> Option<String> {
     let then = survived(rest().filter(active).count(), rest().count());
     (then < now).then(|| {
         format!(
-            "without replica {raft_id} {} would be left with {} voters and survive {then} failures, not {now}: add another \
-             one first, or force it",
+            "without replica {raft_id} {} would be left with {} voters and survive {then} \
+             failures, not {now}: add another one first, or force it",
             group.group,
             rest().count()
         )

@@ -116,7 +116,9 @@ mod tests {
         assert_eq!((status, text.as_str()), (StatusCode::SERVICE_UNAVAILABLE, "waiting for om\n"));
         readiness.set_ready();
         assert_eq!(get_text(&router, "/minio/health/ready").await.0, StatusCode::OK);
-        metrics::with_local_recorder(&recorder, || metrics::counter!("test_requests_total").increment(3));
+        metrics::with_local_recorder(&recorder, || {
+            metrics::counter!("test_requests_total").increment(3)
+        });
         assert!(get_text(&router, "/metrics").await.1.contains("test_requests_total 3"));
     }
 }

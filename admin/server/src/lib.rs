@@ -1,9 +1,11 @@
 //! The operators' port: health, metrics, and the admin API that the command line uses.
 //!
-//! * `health`: `GET /healthz/live`, `/healthz/ready`, `/metrics`. They need no proof, because they show no data.
-//! * `routes`: the route table of `/api/v1`, and the path from each request to its answer, both in JSON. `api`: what all
-//!   routes use.
-//! * `proof`: checks who may call the API, even for reading: holders of the cluster key or of the root credentials.
+//! * `health`: `GET /healthz/live`, `/healthz/ready`, `/metrics`. They need no proof, because they
+//!   show no data.
+//! * `routes`: the route table of `/api/v1`, and the path from each request to its answer, both in
+//!   JSON. `api`: what all routes use.
+//! * `proof`: checks who may call the API, even for reading: holders of the cluster key or of the
+//!   root credentials.
 //! * `om`, `scm`, `group`, `namespace`: routes for one resource each. Each route calls OM or SCM.
 //! * `locate`: finds a key's bytes from OM's block list and SCM's containers.
 //! * `openapi`: describes the routes to programs.
@@ -16,11 +18,12 @@
 //!
 //! Invariants:
 //! * Nothing here is served on the S3 port, and nothing here shows a secret.
-//! * Every route of `/api` checks a proof before it reads a body or calls anything. The only exception is the route for
-//!   the challenge that a proof needs.
+//! * Every route of `/api` checks a proof before it reads a body or calls anything. The only
+//!   exception is the route for the challenge that a proof needs.
 //! * This crate has no state and no database. It knows only what the services answer.
 //!
-//! Not here: the listener (the caller serves the routers), the meaning of the metrics (each crate's `metrics`).
+//! Not here: the listener (the caller serves the routers), the meaning of the metrics (each crate's
+//! `metrics`).
 
 mod access;
 mod activity;

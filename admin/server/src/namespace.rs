@@ -44,8 +44,8 @@ pub(crate) async fn get_volume(operators: &Operators, call: &Call) -> Answer {
     json(found.ok_or_else(|| ApiError::NotFound(format!("volume {name}")))?)
 }
 
-/// Returns a text so close below `name` that a list after it begins with `name`, if that exists. This works because no
-/// name contains a tilde or a byte above it.
+/// Returns a text so close below `name` that a list after it begins with `name`, if that exists.
+/// This works because no name contains a tilde or a byte above it.
 fn just_before(name: &BucketName) -> String {
     let mut bytes = name.as_str().as_bytes().to_vec();
     if let Some(last) = bytes.last_mut() {
@@ -78,7 +78,8 @@ pub(crate) async fn list_buckets(operators: &Operators, call: &Call) -> Answer {
     let volume = call.path_as("volume")?;
     let after = call.text("after").unwrap_or("").to_owned();
     let items = operators.om(ListNamespaceBuckets { volume, after, max }).await?;
-    let next = items.last().map(|last| last.name.to_string()).filter(|_| items.len() >= max as usize);
+    let next =
+        items.last().map(|last| last.name.to_string()).filter(|_| items.len() >= max as usize);
     json(Page { items, next })
 }
 
@@ -104,7 +105,8 @@ pub(crate) async fn create_bucket(operators: &Operators, call: &Call) -> Answer 
 pub(crate) async fn get_bucket(operators: &Operators, call: &Call) -> Answer {
     let volume: BucketName = call.path_as("volume")?;
     let name: BucketName = call.path_as("bucket")?;
-    let request = ListNamespaceBuckets { volume: volume.clone(), after: just_before(&name), max: 1 };
+    let request =
+        ListNamespaceBuckets { volume: volume.clone(), after: just_before(&name), max: 1 };
     let found = operators.om(request).await?.into_iter().find(|bucket| bucket.name == name);
     json(found.ok_or_else(|| ApiError::NotFound(format!("bucket {name} in volume {volume}")))?)
 }
@@ -119,6 +121,7 @@ pub(crate) async fn set_quota(operators: &Operators, call: &Call) -> Answer {
 }
 
 pub(crate) async fn delete_bucket(operators: &Operators, call: &Call) -> Answer {
-    let request = DeleteNamespaceBucket { volume: call.path_as("volume")?, name: call.path_as("bucket")? };
+    let request =
+        DeleteNamespaceBucket { volume: call.path_as("volume")?, name: call.path_as("bucket")? };
     json(operators.om(request).await?)
 }

@@ -20,8 +20,9 @@ fn document() -> Value {
         "info": {
             "title": "Ferrozone admin API",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "Root signs each call with Signature Version 4 for the service s3, with a signed body. The query \
-                parameter `challenge` holds what `/api/v1/challenge` answers.",
+            "description": "Root signs each call with Signature Version 4 for the service s3, \
+                            with a signed body. The query parameter `challenge` holds what \
+                            `/api/v1/challenge` answers.",
         },
         "paths": paths,
         "components": { "securitySchemes": {
@@ -45,11 +46,13 @@ fn operation(route: &Route) -> Value {
         },
     });
     if !route.body.is_empty() {
-        let properties: Map<String, Value> =
-            words(route.body).map(|name| (name.trim_end_matches('?').to_owned(), json!({}))).collect();
+        let properties: Map<String, Value> = words(route.body)
+            .map(|name| (name.trim_end_matches('?').to_owned(), json!({})))
+            .collect();
         let required: Vec<&str> = words(route.body).filter(|name| !name.ends_with('?')).collect();
         let schema = json!({ "type": "object", "properties": properties, "required": required });
-        operation["requestBody"] = json!({ "content": { "application/json": { "schema": schema } } });
+        operation["requestBody"] =
+            json!({ "content": { "application/json": { "schema": schema } } });
     }
     operation
 }
@@ -69,8 +72,11 @@ mod tests {
     #[test]
     fn every_route_is_described() {
         let document = document();
-        let known =
-            document["paths"].as_object().unwrap().values().map(|path| path.as_object().unwrap().len());
+        let known = document["paths"]
+            .as_object()
+            .unwrap()
+            .values()
+            .map(|path| path.as_object().unwrap().len());
         assert_eq!(known.sum::<usize>(), ROUTES.len());
         let quota = &document["paths"]["/api/v1/volumes/{volume}/buckets"]["post"];
         assert_eq!(quota["parameters"][0]["name"], "volume");

@@ -1,5 +1,6 @@
-//! Checks who may call the admin API: whoever proves the cluster key (nodes, and the command line beside a node's
-//! files) or the root credentials (`curl --aws-sigv4 "aws:amz:REGION:s3"`, other tools).
+//! Checks who may call the admin API: whoever proves the cluster key (nodes, and the command line
+//! beside a node's files) or the root credentials (`curl --aws-sigv4 "aws:amz:REGION:s3"`, other
+//! tools).
 //!
 //! ```text
 //!   GET /api/v1/challenge -> 16 random bytes that this process drew at its start, in hexadecimal
@@ -7,20 +8,25 @@
 //!                  challenge=<as answered>,mac=<HMAC-SHA256>
 //! ```
 //!
-//! The HMAC covers cluster id, method, path with query, digest, time, nonce and challenge; bytes are in hexadecimal. It
-//! is checked before the body is read, and then the body is checked against the digest. Root's signature covers the
-//! query, so root sends the challenge there: `?challenge=...`.
+//! The HMAC covers cluster id, method, path with query, digest, time, nonce and challenge; bytes
+//! are in hexadecimal. It is checked before the body is read, and then the body is checked against
+//! the digest. Root's signature covers the query, so root sends the challenge there:
+//! `?challenge=...`.
 //!
-//! A node does not know by which names it is reached, so its challenge identifies it. A captured call therefore works
-//! on no other node, nor on the same node after a restart, when the nonces are forgotten. An attacker who can change
-//! the traffic between caller and node can still redirect one call to another node; HTTPS prevents that.
+//! A node does not know by which names it is reached, so its challenge identifies it. A captured
+//! call therefore works on no other node, nor on the same node after a restart, when the nonces are
+//! forgotten. An attacker who can change the traffic between caller and node can still redirect one
+//! call to another node; HTTPS prevents that.
 //!
 //! Invariants:
-//! * A proof is accepted once. Its nonce (for root: its signature) is remembered as long as the proof would be valid.
-//!   When the memory for nonces is full, calls are refused and no nonce is forgotten.
-//! * A proof for calls between nodes is not valid here, and the reverse, because their purposes differ.
+//! * A proof is accepted once. Its nonce (for root: its signature) is remembered as long as the
+//!   proof would be valid. When the memory for nonces is full, calls are refused and no nonce is
+//!   forgotten.
+//! * A proof for calls between nodes is not valid here, and the reverse, because their purposes
+//!   differ.
 //!
-//! Not here: other users (only root administers); secrets in OM (the API must work without a leader, too).
+//! Not here: other users (only root administers); secrets in OM (the API must work without a
+//! leader, too).
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -38,13 +44,15 @@ use crate::error::ApiError;
 
 /// The purpose that the proof is bound to. A proof for another purpose is not valid here.
 const PURPOSE: &str = "ferrozone admin 2";
-/// The query parameter with the challenge. Root sends it there because root's signature covers the query.
+/// The query parameter with the challenge. Root sends it there because root's signature covers the
+/// query.
 const CHALLENGE_PARAMETER: &str = "challenge";
 /// The scheme's name in the header.
 const SCHEME: &str = "Ferrozone ";
 /// Maximum number of proofs remembered per window. Only people and scripts call, so this is plenty.
 const NONCES_MAX: usize = 1 << 16;
-/// The longest time for which a proof of either kind may be valid: SigV4 allows 15 minutes each way.
+/// The longest time for which a proof of either kind may be valid: SigV4 allows 15 minutes each
+/// way.
 const WINDOW_MS: u64 = 30 * 60 * 1000;
 
 type Nonce = [u8; 16];
@@ -68,8 +76,8 @@ impl std::fmt::Debug for Root {
     }
 }
 
-/// Returns the `Authorization` header of a call to the admin API. `challenge` is the node's answer at
-/// [`CHALLENGE_PATH`](crate::CHALLENGE_PATH).
+/// Returns the `Authorization` header of a call to the admin API. `challenge` is the node's answer
+/// at [`CHALLENGE_PATH`](crate::CHALLENGE_PATH).
 pub fn prove(
     key: &ClusterKey,
     challenge: &str,
@@ -163,11 +171,12 @@ impl Verifier {
         match given {
             Some(given) if given == self.challenge => Ok(()),
             Some(_) => Err(ApiError::Unauthenticated(
-                "the call was made for another node, or for this one before it was started anew: ask \
-                 /api/v1/challenge again",
+                "the call was made for another node, or for this one before it was started anew: \
+                 ask /api/v1/challenge again",
             )),
             None => Err(ApiError::Unauthenticated(
-                "the call is made for no node in particular: send ?challenge= with what /api/v1/challenge answers",
+                "the call is made for no node in particular: send ?challenge= with what \
+                 /api/v1/challenge answers",
             )),
         }
     }
@@ -177,10 +186,12 @@ impl Verifier {
         let mut given = head.headers.get_all(AUTHORIZATION).iter();
         let (Some(value), None) = (given.next(), given.next()) else {
             return Err(ApiError::Unauthenticated(
-                "the call carries no proof: use `ferrozone admin` beside a node's files, or sign as root by SigV4",
+                "the call carries no proof: use `ferrozone admin` beside a node's files, or sign \
+                 as root by SigV4",
             ));
         };
-        let text = value.to_str().map_err(|_| ApiError::Unauthenticated("the proof is malformed"))?;
+        let text =
+            value.to_str().map_err(|_| ApiError::Unauthenticated("the proof is malformed"))?;
         let (nonce, body) = match text.strip_prefix(SCHEME) {
             Some(fields) => self.verify_key(head, fields, now_ms)?,
             None => self.verify_root(head, now_ms)?,
@@ -192,7 +203,12 @@ impl Verifier {
         Ok(body)
     }
 
-    fn verify_key(&self, head: &Parts, fields: &str, now_ms: UnixMs) -> Result<(Nonce, BodyProof), ApiError> {
+    fn verify_key(
+        &self,
+        head: &Parts,
+        fields: &str,
+        now_ms: UnixMs,
+    ) -> Result<(Nonce, BodyProof), ApiError> {
         let malformed = ApiError::Unauthenticated("the proof is malformed");
         let fields: BTreeMap<&str, &str> =
             fields.split(',').filter_map(|field| field.trim().split_once('=')).collect();
@@ -204,17 +220,22 @@ impl Verifier {
         }
         let time_ms: UnixMs = field("time")?.parse().map_err(|_| malformed.clone())?;
         let nonce: Nonce = bytes_of(field("nonce")?).ok_or_else(|| malformed.clone())?;
-        let digest: [u8; SECRET_BYTES] = bytes_of(field("digest")?).ok_or_else(|| malformed.clone())?;
+        let digest: [u8; SECRET_BYTES] =
+            bytes_of(field("digest")?).ok_or_else(|| malformed.clone())?;
         let challenge = field(CHALLENGE_PARAMETER)?;
         let mac: [u8; SECRET_BYTES] = bytes_of(field("mac")?).ok_or(malformed)?;
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let time = time_ms.to_be_bytes();
         let proven = parts(head.method.as_str(), path, &digest, &time, &nonce, challenge);
         if !self.key.verify(PURPOSE, &proven, &mac) {
-            return Err(ApiError::Unauthenticated("the proof is wrong: is the cluster key the same?"));
+            return Err(ApiError::Unauthenticated(
+                "the proof is wrong: is the cluster key the same?",
+            ));
         }
         if now_ms.abs_diff(time_ms) > CLOCK_SKEW_MS {
-            return Err(ApiError::Unauthenticated("the proof is too old or too new: check the clocks"));
+            return Err(ApiError::Unauthenticated(
+                "the proof is too old or too new: check the clocks",
+            ));
         }
         self.check_challenge(Some(challenge))?;
         Ok((nonce, BodyProof::Digest(digest)))
@@ -225,12 +246,16 @@ impl Verifier {
             return Err(ApiError::Unauthenticated("the proof is malformed"));
         };
         let settings = auth::Settings { region: root.region.clone(), ..auth::Settings::default() };
-        let wrong = || ApiError::Unauthenticated("the signature is malformed, wrong, expired or not root's");
-        let auth::Presented::V4(presented) = auth::parse(head, now_ms, &settings).map_err(|_| wrong())?
+        let wrong = || {
+            ApiError::Unauthenticated("the signature is malformed, wrong, expired or not root's")
+        };
+        let auth::Presented::V4(presented) =
+            auth::parse(head, now_ms, &settings).map_err(|_| wrong())?
         else {
             return Err(wrong());
         };
-        // This comes first. Otherwise root's secret could be tried under any number of access keys, each with its own limit.
+        // This comes first. Otherwise root's secret could be tried under any number of access keys,
+        // each with its own limit.
         if presented.access_key() != root.access_key {
             return Err(wrong());
         }
@@ -246,7 +271,9 @@ impl Verifier {
         attempt.record(presented.verify(head, &key.ok_or_else(wrong)?))?.map_err(|_| wrong())?;
 
         let auth::Payload::Signed(hash) = presented.payload() else {
-            return Err(ApiError::Unauthenticated("the body must be signed: send x-amz-content-sha256"));
+            return Err(ApiError::Unauthenticated(
+                "the body must be signed: send x-amz-content-sha256",
+            ));
         };
         let query = head.uri.query().unwrap_or_default().split('&');
         self.check_challenge(
@@ -265,7 +292,8 @@ impl Seen {
     fn insert(&mut self, nonce: Nonce, now_ms: UnixMs) -> Result<(), ApiError> {
         if now_ms.saturating_sub(self.since_ms) >= WINDOW_MS {
             let is_next = now_ms.saturating_sub(self.since_ms) < 2 * WINDOW_MS;
-            self.previous = if is_next { std::mem::take(&mut self.current) } else { HashSet::new() };
+            self.previous =
+                if is_next { std::mem::take(&mut self.current) } else { HashSet::new() };
             self.current.clear();
             self.since_ms = now_ms;
         }

@@ -4,8 +4,9 @@
 //!   head -> proof checked -> body read (bounded) -> body checked against the proof -> the route's handler -> JSON
 //! ```
 //!
-//! Invariants: a path under `/api` without a route is refused without a proof like any other, so that trying out paths
-//! reveals nothing. Only [`CHALLENGE_PATH`] answers without a proof, and its answer is no secret.
+//! Invariants: a path under `/api` without a route is refused without a proof like any other, so
+//! that trying out paths reveals nothing. Only [`CHALLENGE_PATH`] answers without a proof, and its
+//! answer is no secret.
 //!
 //! Not here: what the routes do.
 
@@ -26,8 +27,8 @@ use wire::clock;
 use crate::api::{Answer, CHALLENGE_PATH, Call, Operators};
 use crate::error::ApiError;
 use crate::{
-    access, activity, backup, damage, encryption, group, lifecycle, locate, namespace, om, openapi, scm,
-    status,
+    access, activity, backup, damage, encryption, group, lifecycle, locate, namespace, om, openapi,
+    scm, status,
 };
 
 /// Maximum size of a call's body in bytes.
@@ -72,7 +73,8 @@ macro_rules! routes {
 pub const ROUTES: &[Route] = routes! {
     GET "/api/v1/openapi" openapi::get, "this API as an OpenAPI document";
     GET "/api/v1/status" status::get, "what is wrong, and the cluster at a glance";
-    GET "/api/v1/damage" damage::get, "keys that cannot be read or are at risk, and damaged rows of OM";
+    GET "/api/v1/damage" damage::get, "keys that cannot be read or are at risk, and damaged rows \
+                                       of OM";
     POST "/api/v1/damage/delete-key" damage::delete_key, "delete a key with a damaged row", body "bucket, key";
     GET "/api/v1/access/refusals/{request_id}" access::explain, "why a gateway refused a request";
     POST "/api/v1/access/check" access::check, "whether a user may do something", body "user?, action, bucket?, key?, version_id?, address?, is_insecure?, headers?";
@@ -131,8 +133,11 @@ pub fn api_router(operators: Arc<Operators>) -> Router {
             "PUT" => MethodFilter::PUT,
             _ => MethodFilter::DELETE,
         };
-        let serve = move |State(operators): State<Arc<Operators>>, path: RawPathParams, request: Request| {
-            let path = path.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let serve = move |State(operators): State<Arc<Operators>>,
+                          path: RawPathParams,
+                          request: Request| {
+            let path =
+                path.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
             answer(operators, path, request, Some(handler))
         };
         let methods = by_path.remove(route.path).unwrap_or_default();
@@ -142,7 +147,8 @@ pub fn api_router(operators: Arc<Operators>) -> Router {
         answer(operators, BTreeMap::new(), request, None)
     };
     let mut router = Router::new().route("/api/{*rest}", axum::routing::any(unknown));
-    let challenge = |State(operators): State<Arc<Operators>>| async move { operators.challenge().to_owned() };
+    let challenge =
+        |State(operators): State<Arc<Operators>>| async move { operators.challenge().to_owned() };
     router = router.route(CHALLENGE_PATH, get(challenge).fallback(unknown));
     router = router.route(BACKUP_PATH, get(backup::get).fallback(unknown));
     for (path, methods) in by_path {
@@ -175,8 +181,10 @@ async fn perform(
     handler: Option<Handler>,
 ) -> Answer {
     let proof = operators.verifier.verify(head, clock::now_ms())?;
-    let body = tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
-    let body = body.map_err(|_| ApiError::BadRequest("the body did not arrive in time".to_owned()))?;
+    let body =
+        tokio::time::timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
+    let body =
+        body.map_err(|_| ApiError::BadRequest("the body did not arrive in time".to_owned()))?;
     let body = body.map_err(|error| {
         if error.is::<LengthLimitError>() {
             ApiError::TooLarge(BODY_BYTES_MAX)
@@ -186,7 +194,8 @@ async fn perform(
     })?;
     let body = body.to_bytes();
     proof.check(&body)?;
-    let handler = handler.ok_or_else(|| ApiError::NoRoute(format!("{} {}", head.method, head.uri.path())))?;
+    let handler =
+        handler.ok_or_else(|| ApiError::NoRoute(format!("{} {}", head.method, head.uri.path())))?;
     let axum::extract::Query(query) = axum::extract::Query::try_from_uri(&head.uri)
         .map_err(|error| ApiError::BadRequest(error.to_string()))?;
     if head.method != http::Method::GET {

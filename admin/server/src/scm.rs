@@ -6,9 +6,9 @@ use serde::Deserialize;
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::operator::{
-    CloseContainer, ContainerDetails, DamageScope, DatanodeInfo, DatanodeWish, GetContainers, GetRepair,
-    GetScmOverview, ListContainerKeys, ListContainers, ListDatanodes, ListPipelines, LivenessInfo,
-    OperationalInfo, PAGE_MAX, RaiseReplication, ReplicaInfo, SetDatanode,
+    CloseContainer, ContainerDetails, DamageScope, DatanodeInfo, DatanodeWish, GetContainers,
+    GetRepair, GetScmOverview, ListContainerKeys, ListContainers, ListDatanodes, ListPipelines,
+    LivenessInfo, OperationalInfo, PAGE_MAX, RaiseReplication, ReplicaInfo, SetDatanode,
 };
 use wire::scm::ContainerState;
 
@@ -39,8 +39,8 @@ async fn find(operators: &Operators, call: &Call) -> Result<DatanodeInfo, ApiErr
     find_among(operators, call, |_| true).await
 }
 
-/// Finds a datanode like `find`. If several have the name, takes the only one that is `meant`. This happens when a
-/// wiped machine registers again with its old name and a new id.
+/// Finds a datanode like `find`. If several have the name, takes the only one that is `meant`. This
+/// happens when a wiped machine registers again with its old name and a new id.
 async fn find_among(
     operators: &Operators,
     call: &Call,
@@ -52,10 +52,12 @@ async fn find_among(
     let all = operators.scm(ListDatanodes {}).await?;
     let of_name: Vec<&DatanodeInfo> = all.iter().filter(|datanode| datanode.node == text).collect();
     let by_id = |datanode: &&DatanodeInfo| {
-        text.len() >= ID_LETTERS_MIN && datanode.datanode.id.to_string().starts_with(&text.to_lowercase())
+        text.len() >= ID_LETTERS_MIN
+            && datanode.datanode.id.to_string().starts_with(&text.to_lowercase())
     };
     let found = if of_name.is_empty() { all.iter().filter(by_id).collect() } else { of_name };
-    let those_meant: Vec<&&DatanodeInfo> = found.iter().filter(|datanode| meant(datanode)).collect();
+    let those_meant: Vec<&&DatanodeInfo> =
+        found.iter().filter(|datanode| meant(datanode)).collect();
     match (found.as_slice(), those_meant.as_slice()) {
         ([one], _) => Ok((*one).clone()),
         (_, [one]) => Ok((**one).clone()),
@@ -79,13 +81,22 @@ struct Wish {
     force: bool,
 }
 
-async fn set(operators: &Operators, call: &Call, wish: impl FnOnce(&Wish) -> DatanodeWish) -> Answer {
+async fn set(
+    operators: &Operators,
+    call: &Call,
+    wish: impl FnOnce(&Wish) -> DatanodeWish,
+) -> Answer {
     let body: Wish = call.body()?;
     let datanode = find_among(operators, call, |datanode| !may_go(datanode)).await?.datanode.id;
     wish_for(operators, datanode, wish(&body), body.force).await
 }
 
-async fn wish_for(operators: &Operators, datanode: DatanodeId, wish: DatanodeWish, force: bool) -> Answer {
+async fn wish_for(
+    operators: &Operators,
+    datanode: DatanodeId,
+    wish: DatanodeWish,
+    force: bool,
+) -> Answer {
     operators.scm(SetDatanode { datanode, wish, force }).await?;
     json(serde_json::json!({ "datanode": datanode }))
 }
@@ -104,7 +115,8 @@ pub(crate) async fn recommission(operators: &Operators, call: &Call) -> Answer {
 
 /// Returns whether a datanode could be forgotten.
 fn may_go(datanode: &DatanodeInfo) -> bool {
-    datanode.liveness == LivenessInfo::Dead || datanode.operational == OperationalInfo::Decommissioned
+    datanode.liveness == LivenessInfo::Dead
+        || datanode.operational == OperationalInfo::Decommissioned
 }
 
 pub(crate) async fn forget(operators: &Operators, call: &Call) -> Answer {
@@ -113,14 +125,20 @@ pub(crate) async fn forget(operators: &Operators, call: &Call) -> Answer {
     wish_for(operators, datanode, DatanodeWish::Forget, body.force).await
 }
 
-/// Returns what would be lost with a datanode: containers without another readable replica, and some of their keys.
+/// Returns what would be lost with a datanode: containers without another readable replica, and
+/// some of their keys.
 pub(crate) async fn loss(operators: &Operators, call: &Call) -> Answer {
     let datanode = find_among(operators, call, may_go).await?.datanode.id;
     let mut loss = Loss { containers: 0, named: Vec::new(), keys: Vec::new(), more_keys: false };
     let mut after = ContainerId(0);
     loop {
-        let request =
-            ListContainers { after, max: PAGE_MAX, state: None, datanode: Some(datanode), health: None };
+        let request = ListContainers {
+            after,
+            max: PAGE_MAX,
+            state: None,
+            datanode: Some(datanode),
+            health: None,
+        };
         let page = operators.scm(request).await?;
         for container in page.iter().filter(|container| lies_only_there(container, datanode)) {
             loss.containers += 1;
@@ -150,13 +168,15 @@ pub(crate) async fn damaged_keys(operators: &Operators, call: &Call) -> Answer {
 pub(crate) async fn check_three_datanodes(operators: &Operators) -> Result<(), ApiError> {
     let all = operators.scm(ListDatanodes {}).await?;
     let is_usable = |datanode: &&DatanodeInfo| {
-        datanode.operational == OperationalInfo::InService && datanode.liveness != LivenessInfo::Dead
+        datanode.operational == OperationalInfo::InService
+            && datanode.liveness != LivenessInfo::Dead
     };
     match all.iter().filter(is_usable).count() {
         3.. => Ok(()),
         usable => Err(ApiError::Conflict(format!(
-            "three replicas need three datanodes, but this cluster has {usable} in service, so nothing was changed. Add \
-             or start datanodes first: `ferrozone admin datanode list` shows them"
+            "three replicas need three datanodes, but this cluster has {usable} in service, so \
+             nothing was changed. Add or start datanodes first: `ferrozone admin datanode list` \
+             shows them"
         ))),
     }
 }
@@ -166,14 +186,24 @@ fn lies_only_there(container: &ContainerDetails, datanode: DatanodeId) -> bool {
     let is_valid = |replica: &&ReplicaInfo| replica.state == "valid";
     let is_readable = |replica: &ReplicaInfo| {
         !replica.is_unhealthy
-            && matches!(replica.liveness, LivenessInfo::Live | LivenessInfo::Silent | LivenessInfo::Stale)
+            && matches!(
+                replica.liveness,
+                LivenessInfo::Live | LivenessInfo::Silent | LivenessInfo::Stale
+            )
     };
     let mut valid = container.replicas.iter().filter(is_valid);
-    let is_there = container.replicas.iter().filter(is_valid).any(|replica| replica.datanode == datanode);
-    !is_gone && is_there && !valid.any(|replica| replica.datanode != datanode && is_readable(replica))
+    let is_there =
+        container.replicas.iter().filter(is_valid).any(|replica| replica.datanode == datanode);
+    !is_gone
+        && is_there
+        && !valid.any(|replica| replica.datanode != datanode && is_readable(replica))
 }
 
-async fn add_keys(operators: &Operators, container: ContainerId, loss: &mut Loss) -> Result<(), ApiError> {
+async fn add_keys(
+    operators: &Operators,
+    container: ContainerId,
+    loss: &mut Loss,
+) -> Result<(), ApiError> {
     let room = LOSS_KEYS_MAX.saturating_sub(loss.keys.len());
     if room == 0 {
         loss.more_keys = true;

@@ -1,6 +1,7 @@
 //! The cluster at a glance. Problems come first, in words that an operator can act on.
 //!
-//! All calls run at once and end after [`PATIENCE`], because a page about a broken cluster must always come.
+//! All calls run at once and end after [`PATIENCE`], because a page about a broken cluster must
+//! always come.
 //!
 //! Invariant: the same answers give the same problems in the same order.
 
@@ -13,8 +14,8 @@ use wire::block::Replication;
 use wire::clock::{self, UnixMs};
 use wire::group::{GroupInfo, MemberRole};
 use wire::operator::{
-    DamagedRow, DatanodeInfo, GetOmOverview, GetRepair, GetScmOverview, ListDatanodes, LivenessInfo,
-    OmOverview, OperationalInfo,
+    DamagedRow, DatanodeInfo, GetOmOverview, GetRepair, GetScmOverview, ListDatanodes,
+    LivenessInfo, OmOverview, OperationalInfo,
 };
 use wire::scm::DiskReport;
 
@@ -24,7 +25,8 @@ use crate::error::ApiError;
 use crate::group::{self, Group};
 use crate::view::{ClusterStatus, Damage, KeyRef, Problem, Severity};
 
-/// A service that has not answered after this long is reported as silent. Elections take one to two seconds.
+/// A service that has not answered after this long is reported as silent. Elections take one to two
+/// seconds.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Freed blocks are reported if they wait this much longer than their grace.
 const DELETION_LATE_MS: u64 = 2 * 3600 * 1000;
@@ -84,7 +86,8 @@ async fn patient<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T
     }
 }
 
-/// Returns one problem for each service that left any call unanswered, however many calls that were.
+/// Returns one problem for each service that left any call unanswered, however many calls that
+/// were.
 fn silences(calls: &[(&str, Option<&String>)]) -> Vec<Problem> {
     let mut problems: Vec<Problem> = Vec::new();
     let mut named: Vec<&str> = Vec::new();
@@ -101,8 +104,8 @@ fn silences(calls: &[(&str, Option<&String>)]) -> Vec<Problem> {
 
 fn silent(service: &str, error: &str) -> Problem {
     let what = format!("{service} does not answer: {error}");
-    let action =
-        "start the meta nodes and look at their logs: a majority of them must run and reach one another";
+    let action = "start the meta nodes and look at their logs: a majority of them must run and \
+                  reach one another";
     critical(what, action)
 }
 
@@ -127,7 +130,8 @@ fn judged(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -> 
     if let Some(scm) = &status.scm {
         // Ignore replication that new keys do not use: a cluster of one datanode is healthy.
         let is_asked_for = |what: &&String| {
-            let only_one = status.om.as_ref().is_some_and(|om| om.default_replication == Replication::One);
+            let only_one =
+                status.om.as_ref().is_some_and(|om| om.default_replication == Replication::One);
             !(only_one && what.starts_with("replication THREE"))
         };
         found.extend(scm.awaiting.iter().filter(is_asked_for).map(|what| {
@@ -138,7 +142,8 @@ fn judged(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -> 
         }));
         if status.om.as_ref().is_some_and(|om| scm.without_room.contains(&om.default_replication)) {
             let full: Vec<String> = status.datanodes.iter().filter_map(full_datanode).collect();
-            let named = if full.is_empty() { String::new() } else { format!(" ({})", full.join(", ")) };
+            let named =
+                if full.is_empty() { String::new() } else { format!(" ({})", full.join(", ")) };
             found.push(critical(
                 format!("too many datanodes are full{named}: objects that do not fit are refused"),
                 make_room,
@@ -146,30 +151,35 @@ fn judged(mut status: ClusterStatus, now_ms: UnixMs, disk_full_percent: u64) -> 
         }
     }
     if let Some(repair) = &status.repair {
-        let count = |number: u64, what: &str| format!("{number} {} {what}", plural(number, "container"));
+        let count =
+            |number: u64, what: &str| format!("{number} {} {what}", plural(number, "container"));
         if repair.missing > 0 {
             found.push(critical(
                 count(repair.missing, "cannot be read: no whole replica is reachable"),
-                "bring the datanodes back that hold them: ferrozone admin container list --health missing. If they \
-                 will not return, delete the keys they hurt: ferrozone admin container keys ID",
+                "bring the datanodes back that hold them: ferrozone admin container list \
+                 --health missing. If they will not return, delete the keys they hurt: ferrozone \
+                 admin container keys ID",
             ));
         }
         let repairable = repair.unhealthy.saturating_sub(repair.beyond_repair);
         if repairable > 0 {
             found.push(warning(
                 count(repairable, "with a damaged replica"),
-                "replaced by itself from a whole one: ferrozone admin container list --health unhealthy",
+                "replaced by itself from a whole one: ferrozone admin container list --health \
+                 unhealthy",
             ));
         }
-        let is_told = status
-            .damage
-            .as_ref()
-            .is_some_and(|damage| !damage.unreadable_keys.is_empty() || !damage.at_risk.keys.is_empty());
+        let is_told = status.damage.as_ref().is_some_and(|damage| {
+            !damage.unreadable_keys.is_empty() || !damage.at_risk.keys.is_empty()
+        });
         if repair.beyond_repair > 0 && !is_told {
             found.push(warning(
-                count(repair.beyond_repair, "with a damaged replica and no whole one to repair it from"),
-                "no key that is left is known to be hurt. Copy what must not be lost: ferrozone admin container list \
-                 --health unhealthy, then ferrozone admin container keys ID",
+                count(
+                    repair.beyond_repair,
+                    "with a damaged replica and no whole one to repair it from",
+                ),
+                "no key that is left is known to be hurt. Copy what must not be lost: ferrozone \
+                 admin container list --health unhealthy, then ferrozone admin container keys ID",
             ));
         }
         if repair.under_replicated > 0 {
@@ -215,19 +225,24 @@ fn judge_damage(damage: &Damage, found: &mut Vec<Problem>) {
         let number = keys.len() as u64;
         found.push(critical(
             format!(
-                "{more}{number} {} cannot be read, because data is damaged or missing and no datanode has a whole copy: \
-                 {}",
+                "{more}{number} {} cannot be read, because data is damaged or missing and no \
+                 datanode has a whole copy: {}",
                 plural(number, "key"),
                 named(keys)
             ),
-            "put them again from a copy of yours, or delete them; all of them: ferrozone admin damage",
+            "put them again from a copy of yours, or delete them; all of them: ferrozone admin \
+             damage",
         ));
     }
     if !damage.at_risk.keys.is_empty() {
         found.push(warning(
-            format!("keys are at risk, because their data is damaged or missing on some datanodes: {}", damage.at_risk),
-            "they can still be read, and no datanode that they need is decommissioned. If repair does not end this, \
-             download them and put them again; all of them: ferrozone admin damage",
+            format!(
+                "keys are at risk, because their data is damaged or missing on some datanodes: {}",
+                damage.at_risk
+            ),
+            "they can still be read, and no datanode that they need is decommissioned. If repair \
+             does not end this, download them and put them again; all of them: ferrozone admin \
+             damage",
         ));
     }
     let is_key = |row: &&DamagedRow| row.table == KEY_TABLE;
@@ -236,11 +251,13 @@ fn judge_damage(damage: &Damage, found: &mut Vec<Problem>) {
         let number = of_keys.len() as u64;
         found.push(critical(
             format!(
-                "the metadata of {number} {} is damaged: {}. They cannot be read or deleted, nor their buckets listed",
+                "the metadata of {number} {} is damaged: {}. They cannot be read or deleted, nor \
+                 their buckets listed",
                 plural(number, "key"),
                 named(&of_keys)
             ),
-            "delete each by ferrozone admin delete-damaged s3://BUCKET/KEY, then put it again from a copy of yours",
+            "delete each by ferrozone admin delete-damaged s3://BUCKET/KEY, then put it again \
+             from a copy of yours",
         ));
     }
     let others = damage.rows.count.saturating_sub(of_keys.len() as u64);
@@ -248,8 +265,8 @@ fn judge_damage(damage: &Damage, found: &mut Vec<Problem>) {
         let (noun, verb) = if others == 1 { ("row", "is") } else { ("rows", "are") };
         found.push(critical(
             format!("besides keys, {others} {noun} of OM's metadata {verb} damaged"),
-            "what needs them fails: see ferrozone admin damage. A key that cannot be deleted for that goes by ferrozone \
-             admin delete-damaged s3://BUCKET/KEY",
+            "what needs them fails: see ferrozone admin damage. A key that cannot be deleted for \
+             that goes by ferrozone admin delete-damaged s3://BUCKET/KEY",
         ));
     }
 }
@@ -270,13 +287,16 @@ fn judge_group(group: &GroupInfo, found: &mut Vec<Problem>) {
     if group.leader.is_none() {
         found.push(critical(
             format!("{name} has no leader"),
-            "a majority of its voters must run and reach one another; an election takes two seconds",
+            "a majority of its voters must run and reach one another; an election takes two \
+             seconds",
         ));
     }
     let voters = group.members.iter().filter(|member| member.role == MemberRole::Voter).count();
     let silent = |role| -> Vec<&str> {
-        let silent =
-            group.members.iter().filter(|member| member.role == role && member.is_active == Some(false));
+        let silent = group
+            .members
+            .iter()
+            .filter(|member| member.role == role && member.is_active == Some(false));
         silent.map(|member| member.member.node.as_str()).collect()
     };
     let silent_voters = silent(MemberRole::Voter);
@@ -287,7 +307,8 @@ fn judge_group(group: &GroupInfo, found: &mut Vec<Problem>) {
                 silent_voters.len(),
                 silent_voters.join(", ")
             ),
-            "start that node; if its disk is lost: ferrozone cluster add-node, then ferrozone admin replace-node",
+            "start that node; if its disk is lost: ferrozone cluster add-node, then ferrozone \
+             admin replace-node",
         ));
     }
     let silent_learners = silent(MemberRole::Learner);
@@ -297,7 +318,8 @@ fn judge_group(group: &GroupInfo, found: &mut Vec<Problem>) {
                 "{name}: a replica that is to become a voter does not answer its leader: {}",
                 silent_learners.join(", ")
             ),
-            "start that node, or remove its replica: ferrozone admin om remove-peer, or scm remove-peer",
+            "start that node, or remove its replica: ferrozone admin om remove-peer, or scm \
+             remove-peer",
         ));
     }
     if voters == 2 {
@@ -361,8 +383,10 @@ fn judge_datanode(
     found: &mut Vec<Problem>,
 ) {
     let name = name_of(datanode);
-    let is_expected_away =
-        matches!(datanode.operational, OperationalInfo::Maintenance | OperationalInfo::Decommissioned);
+    let is_expected_away = matches!(
+        datanode.operational,
+        OperationalInfo::Maintenance | OperationalInfo::Decommissioned
+    );
     let since = datanode.silent_ms.map_or_else(String::new, |ms| format!(" for {} s", ms / 1000));
     match datanode.liveness {
         LivenessInfo::Live => {}
@@ -377,13 +401,19 @@ fn judge_datanode(
             let is_dead = datanode.liveness == LivenessInfo::Dead;
             let word = if is_dead { "dead" } else { "stale" };
             let action = if is_dead {
-                format!("start it; if its data is gone for good: ferrozone admin datanode forget {name}")
+                format!(
+                    "start it; if its data is gone for good: ferrozone admin datanode forget \
+                     {name}"
+                )
             } else {
                 "start it; what it holds is copied from elsewhere if it stays away".to_owned()
             };
             let held = datanode.containers;
             found.push(warning(
-                format!("datanode {name} is {word}: silent{since}, {held} {}", plural(held, "container")),
+                format!(
+                    "datanode {name} is {word}: silent{since}, {held} {}",
+                    plural(held, "container")
+                ),
                 action,
             ));
         }
@@ -398,11 +428,15 @@ fn judge_datanode(
         if disk.is_failed {
             found.push(warning(
                 format!("disk {} of datanode {name} has failed", disk.path),
-                "replace it and restart the datanode; its containers are copied from elsewhere meanwhile",
+                "replace it and restart the datanode; its containers are copied from elsewhere \
+                 meanwhile",
             ));
         } else if is_fuller(disk, disk_full_percent) {
             found.push(warning(
-                format!("disk {} of datanode {name} is more than {disk_full_percent}% full", disk.path),
+                format!(
+                    "disk {} of datanode {name} is more than {disk_full_percent}% full",
+                    disk.path
+                ),
                 make_room,
             ));
         }
@@ -416,8 +450,9 @@ fn judge_clock(om: &OmOverview, found: &mut Vec<Problem>) {
 
     if om.is_clock_held {
         let what = format!(
-            "{says}, but the last time known to be right is {}. It has jumped forward, or that node was off for more than \
-             an hour: versions whose object lock ended in between cannot be deleted yet, and lifecycle rules act later",
+            "{says}, but the last time known to be right is {}. It has jumped forward, or that \
+             node was off for more than an hour: versions whose object lock ended in between \
+             cannot be deleted yet, and lifecycle rules act later",
             date(clock.judged_ms.unwrap_or(clock.now_ms))
         );
         found.push(warning(what, action));
@@ -430,8 +465,8 @@ fn judge_clock(om: &OmOverview, found: &mut Vec<Problem>) {
         (_, Some(retention_ms), _) => (retention_ms, "Default retentions count from that date"),
         (.., Some(seen_ms)) => (
             seen_ms,
-            "New objects are dated by the clock. Those written while it was ahead keep their dates and retentions, so \
-             a sync by date may skip them",
+            "New objects are dated by the clock. Those written while it was ahead keep their \
+             dates and retentions, so a sync by date may skip them",
         ),
         _ => return,
     };
@@ -443,8 +478,12 @@ fn judge_clock(om: &OmOverview, found: &mut Vec<Problem>) {
 }
 
 fn date(time_ms: UnixMs) -> String {
-    let time = i64::try_from(time_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    time.map_or_else(|| time_ms.to_string(), |time| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string())
+    let time =
+        i64::try_from(time_ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    time.map_or_else(
+        || time_ms.to_string(),
+        |time| time.strftime("%Y-%m-%d %H:%M:%S UTC").to_string(),
+    )
 }
 
 fn plural(number: u64, word: &str) -> String {
@@ -526,26 +565,37 @@ mod tests {
             containers: 1,
             containers_needing_it: 1,
         };
-        let roomy = DatanodeInfo { node: "roomy".to_owned(), disks: vec![empty], ..datanode.clone() };
+        let roomy =
+            DatanodeInfo { node: "roomy".to_owned(), disks: vec![empty], ..datanode.clone() };
         for (keys, action) in [
-            (0, "1.5 GiB of deleted data come free by themselves within 21 min; or add disks or datanodes"),
+            (
+                0,
+                "1.5 GiB of deleted data come free by themselves within 21 min; or add disks or \
+                 datanodes",
+            ),
             (
                 1,
-                "1.5 GiB of deleted data come free by themselves within 21 min; or add disks or datanodes, or delete keys",
+                "1.5 GiB of deleted data come free by themselves within 21 min; or add disks or \
+                 datanodes, or delete keys",
             ),
         ] {
             let om = overview(keys, Some(30 * 60_000));
             let mut status = status_of(om);
-            (status.scm, status.datanodes) = (Some(scm.clone()), vec![datanode.clone(), roomy.clone()]);
+            (status.scm, status.datanodes) =
+                (Some(scm.clone()), vec![datanode.clone(), roomy.clone()]);
             let problems = judged(status, 10 * 60_000, 90).problems;
-            let what = "too many datanodes are full (n: 20 MiB left): objects that do not fit are refused";
+            let what =
+                "too many datanodes are full (n: 20 MiB left): objects that do not fit are refused";
             assert_eq!(problems[0], critical(what, action));
         }
     }
 
     #[test]
     fn a_status_names_a_few_damaged_keys_and_counts_all() {
-        let key = |number: u32| KeyRef { bucket: Some("b".to_owned()), key: Some(format!("{number:04}")) };
+        let key = |number: u32| KeyRef {
+            bucket: Some("b".to_owned()),
+            key: Some(format!("{number:04}")),
+        };
         let rows = wire::operator::DamagedRows { count: 0, rows: Vec::new() };
         let mut status = status_of(overview(1, None));
         status.damage = Some(Damage {
@@ -555,7 +605,11 @@ mod tests {
             at_risk: Default::default(),
         });
         let status = judged(status, 0, 90);
-        assert!(status.problems[0].what.starts_with("1000 keys cannot be read"), "{:?}", status.problems);
+        assert!(
+            status.problems[0].what.starts_with("1000 keys cannot be read"),
+            "{:?}",
+            status.problems
+        );
         let damage = status.damage.unwrap();
         assert_eq!((damage.unreadable_keys.len(), damage.has_more_keys), (KEYS_NAMED_MAX, true));
     }

@@ -37,7 +37,8 @@ pub struct Problem {
     pub action: String,
 }
 
-/// The cluster at a glance. A part that did not answer is missing here and listed among the problems.
+/// The cluster at a glance. A part that did not answer is missing here and listed among the
+/// problems.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterStatus {
     /// Problems, the worst first. Empty if there are none.
@@ -222,7 +223,8 @@ pub struct ActivityPeriod {
     pub used_bytes: Option<u64>,
     /// The size of all disks.
     pub capacity_bytes: Option<u64>,
-    /// How long requests took, by kind: `all`, `read`, `write`, `delete`, `list`. Kinds without requests are missing.
+    /// How long requests took, by kind: `all`, `read`, `write`, `delete`, `list`. Kinds without
+    /// requests are missing.
     pub latency: BTreeMap<String, Latency>,
 }
 

@@ -1,10 +1,13 @@
-//! Calls every route of the admin API, with and without a valid proof. The services behind it only record their calls.
+//! Calls every route of the admin API, with and without a valid proof. The services behind it only
+//! record their calls.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
 use std::sync::Arc;
 
-use admin::{BackupStream, Backups, CHALLENGE_PATH, Gateways, Operators, ROUTES, Root, api_router, prove};
+use admin::{
+    BackupStream, Backups, CHALLENGE_PATH, Gateways, Operators, ROUTES, Root, api_router, prove,
+};
 use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
@@ -29,10 +32,13 @@ use wire::gateway::{
 use wire::group::{GroupInfo, Member, MemberInfo, MemberRole};
 use wire::host::HostPort;
 use wire::ids::{
-    BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, PipelineId, VersionId, WriteId,
+    BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId, PipelineId, VersionId,
+    WriteId,
 };
 use wire::names::BucketName;
-use wire::om::{KeyAttributes, KeyHead, KeyInfo, OmReply, OmRequest, Rejection, StorageClass, UserId};
+use wire::om::{
+    KeyAttributes, KeyHead, KeyInfo, OmReply, OmRequest, Rejection, StorageClass, UserId,
+};
 use wire::operator::*;
 use wire::scm::{ContainerState, DiskReport, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
@@ -213,14 +219,21 @@ impl OmService for Fake {
                 looked_at: 0,
                 next: None,
             }),
-            Q::ListContainerKeys(_) => {
-                OmReply::ListContainerKeys(ContainerKeys { blocks: Vec::new(), is_truncated: false })
+            Q::ListContainerKeys(_) => OmReply::ListContainerKeys(ContainerKeys {
+                blocks: Vec::new(),
+                is_truncated: false,
+            }),
+            Q::ListDamagedRows(_) => {
+                OmReply::ListDamagedRows(DamagedRows { count: 0, rows: Vec::new() })
             }
-            Q::ListDamagedRows(_) => OmReply::ListDamagedRows(DamagedRows { count: 0, rows: Vec::new() }),
             Q::ListKeysOfBlocks(list) => OmReply::ListKeysOfBlocks(
                 list.blocks
                     .into_iter()
-                    .map(|block| KeyOfBlock { block, bucket: Some("abc".into()), key: Some("k".into()) })
+                    .map(|block| KeyOfBlock {
+                        block,
+                        bucket: Some("abc".into()),
+                        key: Some("k".into()),
+                    })
                     .collect(),
             ),
             Q::DeleteDamagedKey(_) => {
@@ -230,7 +243,8 @@ impl OmService for Fake {
             Q::SetVolume(_) => OmReply::SetVolume(()),
             Q::DeleteVolume(_) => OmReply::DeleteVolume(()),
             Q::ListVolumes(list) => {
-                let names = ["aaa", "abb", "abc", "abd"].into_iter().filter(|name| **name > *list.after);
+                let names =
+                    ["aaa", "abb", "abc", "abd"].into_iter().filter(|name| **name > *list.after);
                 let volume = |name: &str| VolumeInfo {
                     name: name.to_owned(),
                     owner: UserId("root".into()),
@@ -285,10 +299,16 @@ impl ScmService for Fake {
             Q::SetDatanode(_) => ScmReply::SetDatanode(()),
             Q::ListContainers(_) => ScmReply::ListContainers(vec![container(1)]),
             Q::GetContainers(get) => ScmReply::GetContainers(
-                get.containers.into_iter().filter(|id| id.0 == 1).map(|id| container(id.0)).collect(),
+                get.containers
+                    .into_iter()
+                    .filter(|id| id.0 == 1)
+                    .map(|id| container(id.0))
+                    .collect(),
             ),
             Q::CloseContainer(_) => ScmReply::CloseContainer(()),
-            Q::RaiseReplication(_) => ScmReply::RaiseReplication(Raised { containers: 1, next: None }),
+            Q::RaiseReplication(_) => {
+                ScmReply::RaiseReplication(Raised { containers: 1, next: None })
+            }
             Q::ListPipelines(_) => ScmReply::ListPipelines(Vec::new()),
             Q::GetRepair(_) => ScmReply::GetRepair(RepairInfo {
                 missing: 1,
@@ -301,9 +321,10 @@ impl ScmService for Fake {
                 mis_placed: 0,
                 beyond_repair: 0,
             }),
-            Q::ListUnreadableBlocks(_) => {
-                ScmReply::ListUnreadableBlocks(vec![BlockId { container: ContainerId(1), local: LocalId(3) }])
-            }
+            Q::ListUnreadableBlocks(_) => ScmReply::ListUnreadableBlocks(vec![BlockId {
+                container: ContainerId(1),
+                local: LocalId(3),
+            }]),
             Q::GetScmOverview(_) => ScmReply::GetScmOverview(ScmOverview {
                 open: 1,
                 closing: 0,
@@ -353,26 +374,29 @@ impl GatewayService for Fake {
             GatewayRequest::CheckAccess(question) => {
                 GatewayReply::CheckAccess(AccessDecision { is_allowed: true, why: question.action })
             }
-            GatewayRequest::GetActivity(_) => {
-                GatewayReply::GetActivity(Activity { since_ms: clock::now_ms(), periods: Vec::new() })
+            GatewayRequest::GetActivity(_) => GatewayReply::GetActivity(Activity {
+                since_ms: clock::now_ms(),
+                periods: Vec::new(),
+            }),
+            GatewayRequest::ListRequests(filter) => {
+                GatewayReply::ListRequests(vec![AnsweredRequest {
+                    request_id: "1A".to_owned(),
+                    answered_ms: 1,
+                    took_us: 2,
+                    method: "GET".to_owned(),
+                    operation: None,
+                    bucket: None,
+                    key: Some(filter.text),
+                    status: 404,
+                    error: None,
+                    why: None,
+                    bytes_in: 0,
+                    bytes_out: 0,
+                    user: None,
+                    access_key: None,
+                    address: None,
+                }])
             }
-            GatewayRequest::ListRequests(filter) => GatewayReply::ListRequests(vec![AnsweredRequest {
-                request_id: "1A".to_owned(),
-                answered_ms: 1,
-                took_us: 2,
-                method: "GET".to_owned(),
-                operation: None,
-                bucket: None,
-                key: Some(filter.text),
-                status: 404,
-                error: None,
-                why: None,
-                bytes_in: 0,
-                bytes_out: 0,
-                user: None,
-                access_key: None,
-                address: None,
-            }]),
         })
     }
 }
@@ -469,7 +493,13 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         "gateway CheckAccess",
     ),
     ("GET", "/api/v1/activity", "/api/v1/activity?span=day&after=1", "", "gateway GetActivity"),
-    ("GET", "/api/v1/requests", "/api/v1/requests?text=a%2Fb&status=4xx&max=5", "", "gateway ListRequests"),
+    (
+        "GET",
+        "/api/v1/requests",
+        "/api/v1/requests?text=a%2Fb&status=4xx&max=5",
+        "",
+        "gateway ListRequests",
+    ),
     ("GET", "/api/v1/om", "/api/v1/om", "", "om GetOmOverview"),
     ("POST", "/api/v1/om/confirm-time", "/api/v1/om/confirm-time", "", "om ConfirmTime"),
     (
@@ -529,7 +559,13 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ),
     ("POST", "/api/v1/datanodes/{id}/forget", "/api/v1/datanodes/d1/forget", "", "scm SetDatanode"),
     ("GET", "/api/v1/datanodes/{id}/loss", "/api/v1/datanodes/d1/loss", "", "om ListContainerKeys"),
-    ("GET", "/api/v1/datanodes/{id}/damage", "/api/v1/datanodes/d1/damage", "", "om ListKeysOfBlocks"),
+    (
+        "GET",
+        "/api/v1/datanodes/{id}/damage",
+        "/api/v1/datanodes/d1/damage",
+        "",
+        "om ListKeysOfBlocks",
+    ),
     (
         "GET",
         "/api/v1/containers",
@@ -546,7 +582,13 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ),
     ("GET", "/api/v1/containers/{id}", "/api/v1/containers/1", "", "scm GetContainers"),
     ("GET", "/api/v1/containers/{id}/keys", "/api/v1/containers/1/keys", "", "scm GetContainers"),
-    ("POST", "/api/v1/containers/{id}/close", "/api/v1/containers/1/close", "", "scm CloseContainer"),
+    (
+        "POST",
+        "/api/v1/containers/{id}/close",
+        "/api/v1/containers/1/close",
+        "",
+        "scm CloseContainer",
+    ),
     ("GET", "/api/v1/pipelines", "/api/v1/pipelines", "", "scm ListPipelines"),
     ("GET", "/api/v1/repair", "/api/v1/repair", "", "scm GetRepair"),
     ("GET", "/api/v1/groups/{group}", "/api/v1/groups/om", "", "om GetGroup"),
@@ -583,7 +625,13 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
         "om SetVolume",
     ),
     ("DELETE", "/api/v1/volumes/{volume}", "/api/v1/volumes/abc", "", "om DeleteVolume"),
-    ("GET", "/api/v1/volumes/{volume}/buckets", "/api/v1/volumes/abc/buckets", "", "om ListNamespaceBuckets"),
+    (
+        "GET",
+        "/api/v1/volumes/{volume}/buckets",
+        "/api/v1/volumes/abc/buckets",
+        "",
+        "om ListNamespaceBuckets",
+    ),
     (
         "POST",
         "/api/v1/volumes/{volume}/buckets",
@@ -623,7 +671,11 @@ async fn every_route_answers_whoever_proves_the_cluster_key() {
         let api = api();
         let (status, answer) = api.call(method, path, body).await;
         assert_eq!(status, StatusCode::OK, "{method} {path}: {answer}");
-        assert_eq!(api.fake.calls.lock().last().map_or("", String::as_str), *asked, "{method} {path}");
+        assert_eq!(
+            api.fake.calls.lock().last().map_or("", String::as_str),
+            *asked,
+            "{method} {path}"
+        );
     }
 }
 
@@ -632,7 +684,10 @@ async fn backup_streams_to_whoever_proves_the_cluster_key() {
     let api = api();
     let path = "/api/v1/groups/om/backup";
     let (status, answer) = api.send(Api::request("GET", path, "")).await;
-    assert_eq!((status, answer["code"].as_str()), (StatusCode::UNAUTHORIZED, Some("unauthenticated")));
+    assert_eq!(
+        (status, answer["code"].as_str()),
+        (StatusCode::UNAUTHORIZED, Some("unauthenticated"))
+    );
     assert!(api.fake.calls.lock().is_empty(), "nothing was read for it");
 
     let signed = |path: &str| api.signed("GET", path, "", clock::now_ms());
@@ -641,7 +696,8 @@ async fn backup_streams_to_whoever_proves_the_cluster_key() {
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "FZBACKUP");
     let (status, answer) = api.send(signed("/api/v1/groups/scm/backup")).await;
     assert!(
-        status == StatusCode::CONFLICT && answer["message"].as_str().unwrap().contains("node.roles has scm")
+        status == StatusCode::CONFLICT
+            && answer["message"].as_str().unwrap().contains("node.roles has scm")
     );
     assert_eq!(api.send(signed("/api/v1/groups/gateway/backup")).await.0, StatusCode::NOT_FOUND);
     *api.fake.failure.lock() = Some(Failure::new(Status::Retry, "om has stopped"));
@@ -655,12 +711,14 @@ async fn every_route_refuses_other_proofs_and_calls_nothing() {
     let now_ms = clock::now_ms();
     let unknown = ("GET", "", "/api/v1/nothing", "", "");
     for (method, _, path, body, _) in CALLS.iter().chain([&unknown]) {
-        let of_key = |key: &ClusterKey, method: &str, path_signed: &str, body_signed: &str, at_ms| {
-            let mut request = Api::request(method, path, body);
-            let proof = prove(key, &api.challenge, method, path_signed, body_signed.as_bytes(), at_ms);
-            request.headers_mut().insert("authorization", proof);
-            request
-        };
+        let of_key =
+            |key: &ClusterKey, method: &str, path_signed: &str, body_signed: &str, at_ms| {
+                let mut request = Api::request(method, path, body);
+                let proof =
+                    prove(key, &api.challenge, method, path_signed, body_signed.as_bytes(), at_ms);
+                request.headers_mut().insert("authorization", proof);
+                request
+            };
         let mut double = api.signed(method, path, body, now_ms);
         let again = double.headers()["authorization"].clone();
         double.headers_mut().append("authorization", again);
@@ -779,10 +837,14 @@ async fn captured_call_opens_no_other_node_nor_the_same_started_anew() {
 #[tokio::test]
 async fn challenge_is_told_to_anybody() {
     let api = api();
-    let response = api.router.clone().oneshot(Api::request("GET", CHALLENGE_PATH, "")).await.unwrap();
+    let response =
+        api.router.clone().oneshot(Api::request("GET", CHALLENGE_PATH, "")).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), api.challenge.as_bytes());
-    assert_eq!(api.send(Api::request("POST", CHALLENGE_PATH, "")).await.0, StatusCode::UNAUTHORIZED);
+    assert_eq!(
+        api.send(Api::request("POST", CHALLENGE_PATH, "")).await.0,
+        StatusCode::UNAUTHORIZED
+    );
 }
 
 #[tokio::test]
@@ -797,7 +859,13 @@ async fn refusals_say_code_and_cause() {
         ("GET", "/api/v1/containers/9/keys", "", 404, "container 9"),
         ("GET", "/api/v1/volumes/abe", "", 404, "volume abe"),
         ("GET", "/api/v1/access/refusals/1B", "", 404, "asked: this server"),
-        ("POST", "/api/v1/access/check", r#"{"action":"s3:GetObject","bucket":"A"}"#, 400, "the body"),
+        (
+            "POST",
+            "/api/v1/access/check",
+            r#"{"action":"s3:GetObject","bucket":"A"}"#,
+            400,
+            "the body",
+        ),
         ("GET", "/api/v1/activity?span=week", "", 400, "unknown variant"),
         ("GET", "/api/v1/activity?gateway=g9", "", 404, "gateway g9"),
         ("GET", "/api/v1/requests?status=abc", "", 400, "404, or 4xx"),
@@ -823,7 +891,10 @@ async fn refusals_say_code_and_cause() {
     }
     *api.fake.failure.lock() = Some(Failure::new(Status::Invalid, "3 containers would be lost"));
     let (found, answer) = api.call("POST", "/api/v1/containers/1/close", "").await;
-    assert_eq!((found.as_u16(), answer["message"].as_str()), (409, Some("3 containers would be lost")));
+    assert_eq!(
+        (found.as_u16(), answer["message"].as_str()),
+        (409, Some("3 containers would be lost"))
+    );
     *api.fake.failure.lock() = None;
     *api.fake.rejection.lock() = Some(Rejection::BucketNotEmpty);
     let (found, answer) = api.call("DELETE", "/api/v1/volumes/abc", "").await;
@@ -862,7 +933,10 @@ async fn every_gateway_is_asked() {
     );
     for api in [cluster(&[]), api_with(|_| None)] {
         let (found, refusal) = api.call(check.0, check.1, check.2).await;
-        assert_eq!((found.as_u16(), refusal["message"].as_str()), (409, Some("no gateway is running")));
+        assert_eq!(
+            (found.as_u16(), refusal["message"].as_str()),
+            (409, Some("no gateway is running"))
+        );
     }
 }
 
@@ -871,8 +945,11 @@ async fn activity_names_the_gateways_that_do_not_answer() {
     let api = cluster(&["g1:1", "silent:1", "g2:1"]);
     let (_, answer) = api.call("GET", "/api/v1/requests?text=key", "").await;
     let found: admin::view::Requests = serde_json::from_value(answer).unwrap();
-    let names: Vec<(&str, Option<&str>)> =
-        found.requests.iter().map(|found| (found.gateway.as_str(), found.request.key.as_deref())).collect();
+    let names: Vec<(&str, Option<&str>)> = found
+        .requests
+        .iter()
+        .map(|found| (found.gateway.as_str(), found.request.key.as_deref()))
+        .collect();
     assert_eq!(names, [("g1:1", Some("key")), ("g2:1", Some("key"))]);
     assert!(found.silent[0].starts_with("silent:1: "), "{:?}", found.silent);
     let (_, answer) = api.call("GET", "/api/v1/activity?gateway=g2:1", "").await;
@@ -890,13 +967,18 @@ async fn key_is_found_down_to_its_disks() {
     assert_eq!((first.start, second.start), (0, 10));
     assert_eq!(first.health, [ContainerHealth::UnderReplicated]);
     assert_eq!((first.replicas[0].node.as_str(), first.replicas[0].disk.as_str()), ("d1", "/d1"));
-    assert_eq!((second.state, second.replicas.len()), (None, 0), "a container that scm does not know");
+    assert_eq!(
+        (second.state, second.replicas.len()),
+        (None, 0),
+        "a container that scm does not know"
+    );
 }
 
 #[tokio::test]
 async fn status_says_the_worst_first() {
     let api = api();
-    let status = |answer: Value| serde_json::from_value::<admin::view::ClusterStatus>(answer).unwrap();
+    let status =
+        |answer: Value| serde_json::from_value::<admin::view::ClusterStatus>(answer).unwrap();
     let found = status(api.call("GET", "/api/v1/status", "").await.1);
     let words: Vec<&str> = found.problems.iter().map(|problem| problem.what.as_str()).collect();
     assert_eq!(words[0], "1 container cannot be read: no whole replica is reachable");
@@ -945,14 +1027,16 @@ fn signed_by(
     let names = "host;x-amz-content-sha256;x-amz-date";
     let canonical = format!("POST\n{path}\n{query}\n{headers}\n{names}\n{hash}");
     let scope = format!("{date}/us-east-1/s3/aws4_request");
-    let to_sign = format!("AWS4-HMAC-SHA256\n{stamp}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
+    let to_sign =
+        format!("AWS4-HMAC-SHA256\n{stamp}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
     let secret = auth::SecretKey::new(secret.to_owned());
     let key = auth::SigningKey::derive(&secret, &date, "us-east-1", "s3").unwrap();
     let mut mac = Hmac::<Sha256>::new_from_slice(key.as_bytes()).unwrap();
     mac.update(to_sign.as_bytes());
     let signature = hex::encode(mac.finalize().into_bytes());
     let text = format!(
-        "AWS4-HMAC-SHA256 Credential={access_key}/{scope}, SignedHeaders={names}, Signature={signature}"
+        "AWS4-HMAC-SHA256 Credential={access_key}/{scope}, SignedHeaders={names}, \
+         Signature={signature}"
     );
     Request::post(format!("{path}?{query}"))
         .header("host", "admin")

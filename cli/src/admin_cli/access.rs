@@ -19,14 +19,16 @@ const ANONYMOUS: &str = "anonymous";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccessCommand {
-    /// Show why a request was answered with 403. Gateways remember only the latest, until they restart.
+    /// Show why a request was answered with 403. Gateways remember only the latest, until they
+    /// restart.
     Explain {
         /// The request id that the client got, in x-amz-request-id and in the error.
         request_id: String,
     },
     /// Show whether a user may do something now, and which rule decides.
     Check {
-        /// Display name or canonical id of the user, or `anonymous` for requests without a signature.
+        /// Display name or canonical id of the user, or `anonymous` for requests without a
+        /// signature.
         #[arg(long)]
         user: String,
         /// The action by its name in policies, such as s3:GetObject.
@@ -71,7 +73,15 @@ pub(super) async fn run(screen: &Screen, command: AccessCommand) -> anyhow::Resu
             let path = format!("/api/v1/access/refusals/{}", escape(&request_id));
             screen.show(&path, |refusal| refusal_text(&refusal, clock::now_ms())).await
         }
-        AccessCommand::Check { user, action, resource, version_id, address, headers, without_tls } => {
+        AccessCommand::Check {
+            user,
+            action,
+            resource,
+            version_id,
+            address,
+            headers,
+            without_tls,
+        } => {
             let (bucket, key) = resource.map_or((None, None), |(bucket, key)| (Some(bucket), key));
             let question = CheckAccess {
                 user: Some(user).filter(|user| user != ANONYMOUS),
@@ -104,7 +114,10 @@ fn refusal_text(refusal: &RefusedRequest, now_ms: UnixMs) -> String {
         ("why", refusal.why.clone()),
         ("operation", refusal.operation.clone().unwrap_or_else(|| "unknown".to_owned())),
         ("user", user),
-        ("address", refusal.address.map_or_else(|| "unknown".to_owned(), |address| address.to_string())),
+        (
+            "address",
+            refusal.address.map_or_else(|| "unknown".to_owned(), |address| address.to_string()),
+        ),
         ("refused", ago(refusal.refused_ms, now_ms)),
     ])
 }
@@ -116,7 +129,8 @@ mod tests {
     #[test]
     fn resources_are_buckets_or_keys() {
         let parsed = |text| {
-            parse_resource(text).map(|(bucket, key)| (bucket.to_string(), key.map(|key| key.to_string())))
+            parse_resource(text)
+                .map(|(bucket, key)| (bucket.to_string(), key.map(|key| key.to_string())))
         };
         assert_eq!(parsed("s3://abc").unwrap(), ("abc".to_owned(), None));
         assert_eq!(parsed("s3://abc/").unwrap(), ("abc".to_owned(), None));
@@ -139,10 +153,13 @@ mod tests {
         };
         assert_eq!(
             refusal_text(&refusal, 6000),
-            "why        no rule allows s3:GetObject on b/\\u{1b} to ci\noperation  GetObject\nuser       ci (ci-id)\n\
-             address    192.0.2.1\nrefused    5 s ago\n"
+            "why        no rule allows s3:GetObject on b/\\u{1b} to ci\noperation  GetObject\n\
+             user       ci (ci-id)\naddress    192.0.2.1\nrefused    5 s ago\n"
         );
         (refusal.user, refusal.operation) = (None, None);
-        assert!(refusal_text(&refusal, 6000).contains("operation  unknown\nuser       no valid signature\n"));
+        assert!(
+            refusal_text(&refusal, 6000)
+                .contains("operation  unknown\nuser       no valid signature\n")
+        );
     }
 }

@@ -19,13 +19,15 @@ const KEYS_DEFAULT: u32 = 100;
 pub(super) enum ContainerCommand {
     /// List containers, with what is wrong with each.
     List {
-        /// Only those with this problem: missing, under_replicated, over_replicated, unhealthy, mis_placed; or healthy.
+        /// Only those with this problem: missing, under_replicated, over_replicated, unhealthy,
+        /// mis_placed; or healthy.
         #[arg(long)]
         health: Option<String>,
         /// Only those in this state: Open, Closing, Closed, Deleting, Deleted.
         #[arg(long)]
         state: Option<String>,
-        /// Only those with a replica on this datanode: the name of its node, or its id or the beginning of the id.
+        /// Only those with a replica on this datanode: the name of its node, or its id or the
+        /// beginning of the id.
         #[arg(long)]
         datanode: Option<String>,
         #[command(flatten)]
@@ -74,8 +76,9 @@ impl PageArgs {
 
 /// Says how to see the rest of a list, if there is more.
 pub(crate) fn more(next: &Option<String>) -> String {
-    next.as_ref()
-        .map_or_else(String::new, |next| format!("There is more: --after {}\n", crate::show::printable(next)))
+    next.as_ref().map_or_else(String::new, |next| {
+        format!("There is more: --after {}\n", crate::show::printable(next))
+    })
 }
 
 pub(super) async fn run(screen: &Screen, command: ContainerCommand) -> anyhow::Result<()> {
@@ -111,7 +114,8 @@ pub(super) async fn run(screen: &Screen, command: ContainerCommand) -> anyhow::R
             })
         }
         ContainerCommand::Close { id } => {
-            let answer = screen.api.ask("POST", &format!("/api/v1/containers/{id}/close"), None).await?;
+            let answer =
+                screen.api.ask("POST", &format!("/api/v1/containers/{id}/close"), None).await?;
             screen.done(
                 &answer,
                 &format!("Container {id} is closing or closed: nothing more is written to it."),
@@ -121,8 +125,14 @@ pub(super) async fn run(screen: &Screen, command: ContainerCommand) -> anyhow::R
     }
 }
 
-/// Returns a full page of keys. This may take several requests, because many freed blocks may lie between live ones.
-async fn keys(screen: &Screen, id: u64, freed: bool, page: PageArgs) -> anyhow::Result<Page<ContainerKey>> {
+/// Returns a full page of keys. This may take several requests, because many freed blocks may lie
+/// between live ones.
+async fn keys(
+    screen: &Screen,
+    id: u64,
+    freed: bool,
+    page: PageArgs,
+) -> anyhow::Result<Page<ContainerKey>> {
     let max = page.max.unwrap_or(KEYS_DEFAULT) as usize;
     let mut found: Page<ContainerKey> = Page { items: Vec::new(), next: page.after };
     loop {
@@ -164,7 +174,8 @@ async fn raise(screen: &Screen) -> anyhow::Result<()> {
         }
     }
     let text = format!(
-        "{} raised to three replicas. Repair makes the copies: `ferrozone admin repair` shows how far it is.",
+        "{} raised to three replicas. Repair makes the copies: `ferrozone admin repair` shows \
+         how far it is.",
         count(raised, "container")
     );
     screen.done(&json!({ "containers": raised }), &text)
@@ -235,7 +246,11 @@ fn list_text(containers: &[ContainerDetails], now_ms: UnixMs) -> String {
 
 /// Returns the number of replicas that count.
 fn sound(container: &ContainerDetails) -> usize {
-    container.replicas.iter().filter(|replica| replica.state == "valid" && !replica.is_unhealthy).count()
+    container
+        .replicas
+        .iter()
+        .filter(|replica| replica.state == "valid" && !replica.is_unhealthy)
+        .count()
 }
 
 fn show_text(container: &ContainerDetails, now_ms: UnixMs) -> String {
@@ -329,8 +344,8 @@ mod tests {
     fn list_says_what_is_wrong_and_where() {
         assert_eq!(
             list_text(&[container()], 7_200_000),
-            "ID  STATE   REPLICAS     USED  OPENED   HEALTH            DATANODES\n\
-             17  closed    2 of 3  3.0 GiB  2 h ago  under replicated  d1, d2 (copying), 000000d1 (dead)\n"
+            "ID  STATE   REPLICAS     USED  OPENED   HEALTH            DATANODES\n17  closed    \
+             2 of 3  3.0 GiB  2 h ago  under replicated  d1, d2 (copying), 000000d1 (dead)\n"
         );
     }
 
@@ -340,10 +355,10 @@ mod tests {
         container.replicas.truncate(1);
         assert_eq!(
             show_text(&container, 60_000),
-            "container  17\nstate      closed\nhealth     under replicated\nreplicas   1 of 3\npipeline   4\n\
-             opened     60 s ago\n\n\
-             DATANODE  ID        DISK   HEALTH  STATE   GENERATION  BLOCKS     USED\n\
-             d1        000000d1  disk1  good    sealed           2      12  3.0 GiB\n"
+            "container  17\nstate      closed\nhealth     under replicated\nreplicas   1 of 3\n\
+             pipeline   4\nopened     60 s ago\n\nDATANODE  ID        DISK   HEALTH  STATE   \
+             GENERATION  BLOCKS     USED\nd1        000000d1  disk1  good    sealed           \
+             2      12  3.0 GiB\n"
         );
     }
 
@@ -359,7 +374,8 @@ mod tests {
         };
         assert_eq!(
             keys_text(&[key(1, Some("a/b")), key(200, None)]),
-            "BLOCK     SIZE  STATE  BUCKET  KEY\n    1  1.0 KiB  live   photos  a/b\n  200  1.0 KiB  freed  -       -\n"
+            "BLOCK     SIZE  STATE  BUCKET  KEY\n    1  1.0 KiB  live   photos  a/b\n  200  1.0 \
+             KiB  freed  -       -\n"
         );
         assert_eq!(more(&Some("200".to_owned())), "There is more: --after 200\n");
         assert_eq!(

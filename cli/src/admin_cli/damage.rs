@@ -1,4 +1,5 @@
-//! `ferrozone admin damage | delete-damaged`: shows what is damaged beyond repair, and deletes such keys.
+//! `ferrozone admin damage | delete-damaged`: shows what is damaged beyond repair, and deletes such
+//! keys.
 
 use admin::view::{Damage, KeyRef};
 use serde_json::json;
@@ -20,8 +21,8 @@ pub(super) async fn delete(screen: &Screen, key: &str) -> anyhow::Result<()> {
     let kept = match deleted.kept_blocks {
         0 => String::new(),
         kept => format!(
-            " {} of that name stay on the datanodes: with its metadata damaged, nobody can say whether another key needs \
-             them.",
+            " {} of that name stay on the datanodes: with its metadata damaged, nobody can say \
+             whether another key needs them.",
             count(kept, "block")
         ),
     };
@@ -35,13 +36,18 @@ fn text(damage: &Damage) -> String {
     }
     let mut parts = Vec::new();
     if !keys.is_empty() {
-        let more = if damage.has_more_keys { "There are more: delete or replace these first.\n" } else { "" };
+        let more = if damage.has_more_keys {
+            "There are more: delete or replace these first.\n"
+        } else {
+            ""
+        };
         let head = "Keys that cannot be read: put them again from a copy, or delete them.";
         parts.push(format!("{head}\n\n{}{more}", key_table(keys)));
     }
     if !damage.at_risk.keys.is_empty() {
         let more = if damage.at_risk.has_more { "There are more.\n" } else { "" };
-        let head = "Keys at risk: some of their datanodes cannot read them. If this lasts, download them and put them again.";
+        let head = "Keys at risk: some of their datanodes cannot read them. If this lasts, \
+                    download them and put them again.";
         parts.push(format!("{head}\n\n{}{more}", key_table(&damage.at_risk.keys)));
     }
     if damage.rows.count > 0 {
@@ -80,10 +86,12 @@ mod tests {
         };
         assert_eq!(
             text(&damage),
-            "Keys that cannot be read: put them again from a copy, or delete them.\n\nBUCKET  KEY\nb       x\n\n\
-             1 row of OM's metadata cannot be read.\n\nTABLE  BUCKET  KEY\nkey    b       y\n"
+            "Keys that cannot be read: put them again from a copy, or delete them.\n\nBUCKET  \
+             KEY\nb       x\n\n1 row of OM's metadata cannot be read.\n\nTABLE  BUCKET  KEY\n\
+             key    b       y\n"
         );
-        (damage.unreadable_keys, damage.rows) = (Vec::new(), DamagedRows { count: 0, rows: Vec::new() });
+        (damage.unreadable_keys, damage.rows) =
+            (Vec::new(), DamagedRows { count: 0, rows: Vec::new() });
         assert_eq!(text(&damage), "Nothing is known to be damaged beyond repair.\n");
     }
 }

@@ -15,7 +15,8 @@ use crate::show::{count, fields, short, size, span, table, until};
 
 /// Time between two checks of a datanode that is being emptied.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the API may stay silent before waiting ends. Electing another leader takes only seconds.
+/// How long the API may stay silent before waiting ends. Electing another leader takes only
+/// seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
@@ -103,17 +104,20 @@ pub(super) async fn run(screen: &Screen, command: DatanodeCommand) -> anyhow::Re
         }
         DatanodeCommand::Decommission { id, force, waiting } => {
             let body = json!({ "force": force.force });
-            let answer = screen.api.ask("POST", &format!("{}/decommission", path(&id)), Some(body)).await?;
+            let answer =
+                screen.api.ask("POST", &format!("{}/decommission", path(&id)), Some(body)).await?;
             settled(screen, &answer, waiting, OperationalInfo::Decommissioned).await
         }
         DatanodeCommand::Maintenance { id, duration, force, waiting } => {
             let until_ms = duration.map(|duration| clock::now_ms() + duration.as_millis() as u64);
             let body = json!({ "until_ms": until_ms, "force": force.force });
-            let answer = screen.api.ask("POST", &format!("{}/maintenance", path(&id)), Some(body)).await?;
+            let answer =
+                screen.api.ask("POST", &format!("{}/maintenance", path(&id)), Some(body)).await?;
             settled(screen, &answer, waiting, OperationalInfo::Maintenance).await
         }
         DatanodeCommand::Recommission { id } => {
-            let answer = screen.api.ask("POST", &format!("{}/recommission", path(&id)), None).await?;
+            let answer =
+                screen.api.ask("POST", &format!("{}/recommission", path(&id)), None).await?;
             settled(screen, &answer, Waiting::NOT, OperationalInfo::InService).await
         }
         DatanodeCommand::Forget { id, force } => forget(screen, &id, force.force).await,
@@ -129,7 +133,8 @@ fn id_of(answer: &Value) -> String {
     answer["datanode"].as_str().unwrap_or_default().to_owned()
 }
 
-/// Shows the datanode's state after a request. If asked to, waits until that state is the wanted one.
+/// Shows the datanode's state after a request. If asked to, waits until that state is the wanted
+/// one.
 async fn settled(
     screen: &Screen,
     answer: &Value,
@@ -154,8 +159,10 @@ async fn settled(
                     return Err(Refusal::conflict(standing_text(&datanode)).into());
                 }
                 let repair: Option<RepairInfo> = screen.api.get("/api/v1/repair").await.ok();
-                let all: Vec<DatanodeInfo> = screen.api.get("/api/v1/datanodes").await.unwrap_or_default();
-                let missing = damage.unwrap_or_else(|| missing_text(&datanode, repair.as_ref(), &all));
+                let all: Vec<DatanodeInfo> =
+                    screen.api.get("/api/v1/datanodes").await.unwrap_or_default();
+                let missing =
+                    damage.unwrap_or_else(|| missing_text(&datanode, repair.as_ref(), &all));
                 if told != missing {
                     eprintln!("{} s: {missing}", began.elapsed().as_secs());
                     told = missing;
@@ -173,7 +180,8 @@ async fn settled(
         }
         if waiting.wait_seconds.is_some_and(|limit| began.elapsed() >= Duration::from_secs(limit)) {
             let message = format!(
-                "not done after {} s, and it goes on: {told}. `ferrozone admin repair` shows the copies",
+                "not done after {} s, and it goes on: {told}. `ferrozone admin repair` shows the \
+                 copies",
                 began.elapsed().as_secs()
             );
             return Err(Refusal { code: "unavailable".to_owned(), message }.into());
@@ -189,10 +197,14 @@ fn is_passing(error: &anyhow::Error) -> bool {
 }
 
 fn is_on_its_way(datanode: &DatanodeInfo) -> bool {
-    matches!(datanode.operational, OperationalInfo::Decommissioning | OperationalInfo::EnteringMaintenance)
+    matches!(
+        datanode.operational,
+        OperationalInfo::Decommissioning | OperationalInfo::EnteringMaintenance
+    )
 }
 
-/// Names the damaged keys for which a datanode that is being taken out of service must wait, if there are any.
+/// Names the damaged keys for which a datanode that is being taken out of service must wait, if
+/// there are any.
 async fn damage_text(screen: &Screen, datanode: &DatanodeInfo) -> Option<String> {
     if !is_on_its_way(datanode) {
         return None;
@@ -201,8 +213,8 @@ async fn damage_text(screen: &Screen, datanode: &DatanodeInfo) -> Option<String>
     let damaged: KeyList = screen.api.get(&path).await.ok()?;
     (!damaged.keys.is_empty()).then(|| {
         format!(
-            "{} must wait, because replicas of these keys are damaged or missing: {}. If repair does not end this, \
-             `ferrozone admin damage` says what to do",
+            "{} must wait, because replicas of these keys are damaged or missing: {}. If repair \
+             does not end this, `ferrozone admin damage` says what to do",
             name(datanode),
             crate::show::printable(&damaged.to_string())
         )
@@ -210,7 +222,11 @@ async fn damage_text(screen: &Screen, datanode: &DatanodeInfo) -> Option<String>
 }
 
 /// Says what still keeps a datanode from being switched off.
-fn missing_text(datanode: &DatanodeInfo, repair: Option<&RepairInfo>, all: &[DatanodeInfo]) -> String {
+fn missing_text(
+    datanode: &DatanodeInfo,
+    repair: Option<&RepairInfo>,
+    all: &[DatanodeInfo],
+) -> String {
     let mut text = format!(
         "{} is {}: {} to be copied elsewhere",
         name(datanode),
@@ -262,19 +278,25 @@ fn standing_text(datanode: &DatanodeInfo) -> String {
     match datanode.operational {
         OperationalInfo::InService => format!("{name} is in service."),
         OperationalInfo::Decommissioning => format!(
-            "{name} is being emptied: {needing} to be copied elsewhere. Leave it running until it is decommissioned."
+            "{name} is being emptied: {needing} to be copied elsewhere. Leave it running until \
+             it is decommissioned."
         ),
         OperationalInfo::Decommissioned => {
-            format!("{name} is decommissioned: switch it off, then `ferrozone admin datanode forget {name}`.")
+            format!(
+                "{name} is decommissioned: switch it off, then `ferrozone admin datanode forget \
+                 {name}`."
+            )
         }
         OperationalInfo::EnteringMaintenance => {
             format!(
-                "{name} enters maintenance: {needing} to be made safe without it. Leave it running until then."
+                "{name} enters maintenance: {needing} to be made safe without it. Leave it \
+                 running until then."
             )
         }
         OperationalInfo::Maintenance => {
             format!(
-                "{name} is in maintenance: it may be switched off. Then `ferrozone admin datanode recommission {name}`."
+                "{name} is in maintenance: it may be switched off. Then `ferrozone admin \
+                 datanode recommission {name}`."
             )
         }
     }
@@ -287,7 +309,8 @@ async fn forget(screen: &Screen, id: &str, force: bool) -> anyhow::Result<()> {
     let forgotten = screen.api.ask("POST", &format!("{}/forget", path(id)), Some(body)).await;
     match forgotten {
         Ok(answer) => {
-            let lost = if loss.containers == 0 { String::new() } else { format!(" {}", loss_text(&loss)) };
+            let lost =
+                if loss.containers == 0 { String::new() } else { format!(" {}", loss_text(&loss)) };
             screen.done(&answer, &format!("{id} is forgotten.{lost}"))
         }
         Err(error) => match error.downcast_ref::<Refusal>() {
@@ -356,14 +379,28 @@ pub(super) fn list_text(all: &[DatanodeInfo]) -> String {
         ]
     });
     table(
-        &["node", "id", "rack", "health", "state", ">disks", ">free", ">of", ">containers", ">needing it"],
+        &[
+            "node",
+            "id",
+            "rack",
+            "health",
+            "state",
+            ">disks",
+            ">free",
+            ">of",
+            ">containers",
+            ">needing it",
+        ],
         rows,
     )
 }
 
 fn show_text(datanode: &DatanodeInfo, now_ms: UnixMs) -> String {
-    let address =
-        datanode.datanode.address.as_ref().map_or_else(|| "in process".to_owned(), ToString::to_string);
+    let address = datanode
+        .datanode
+        .address
+        .as_ref()
+        .map_or_else(|| "in process".to_owned(), ToString::to_string);
     let mut lines = vec![
         ("node", datanode.node.clone()),
         ("id", datanode.datanode.id.to_string()),
@@ -382,7 +419,12 @@ fn show_text(datanode: &DatanodeInfo, now_ms: UnixMs) -> String {
     ));
     let rows = datanode.disks.iter().map(|disk| {
         let health = if disk.is_failed { "FAILED" } else { "good" };
-        vec![disk.path.clone(), health.to_owned(), size(disk.available_bytes), size(disk.capacity_bytes)]
+        vec![
+            disk.path.clone(),
+            health.to_owned(),
+            size(disk.available_bytes),
+            size(disk.capacity_bytes),
+        ]
     });
     format!("{}\n{}", fields(&lines), table(&["disk", "health", ">free", ">of"], rows))
 }
@@ -423,8 +465,9 @@ mod tests {
         let text = list_text(&[datanode()]);
         assert_eq!(
             text,
-            "NODE  ID        RACK  HEALTH      STATE                       DISKS     FREE       OF  CONTAINERS  NEEDING IT\n\
-             d1    000000d1  r1    DEAD 4 min  entering maintenance  1, 1 FAILED  1.0 TiB  4.0 TiB        1200           3\n"
+            "NODE  ID        RACK  HEALTH      STATE                       DISKS     FREE       \
+             OF  CONTAINERS  NEEDING IT\nd1    000000d1  r1    DEAD 4 min  entering maintenance  \
+             1, 1 FAILED  1.0 TiB  4.0 TiB        1200           3\n"
         );
     }
 
@@ -432,18 +475,19 @@ mod tests {
     fn datanode_is_shown_with_its_disks() {
         assert_eq!(
             show_text(&datanode(), 3_600_000),
-            "node              d1\nid                000000d1-0000-0000-0000-000000000000\naddress           d1:9002\n\
-             rack              r1\nhealth            DEAD 4 min\nstate             entering maintenance\n\
-             maintenance ends  in 60 min\n\
-             containers        1200; 3 would fall below their replicas without it\n\n\
-             DISK    HEALTH     FREE       OF\n/disk1  FAILED  1.0 TiB  4.0 TiB\n"
+            "node              d1\nid                000000d1-0000-0000-0000-000000000000\n\
+             address           d1:9002\nrack              r1\nhealth            DEAD 4 min\n\
+             state             entering maintenance\nmaintenance ends  in 60 min\n\
+             containers        1200; 3 would fall below their replicas without it\n\nDISK    \
+             HEALTH     FREE       OF\n/disk1  FAILED  1.0 TiB  4.0 TiB\n"
         );
     }
 
     #[test]
     fn what_is_missing_is_said_with_its_cause() {
         let mut leaving = datanode();
-        (leaving.operational, leaving.liveness) = (OperationalInfo::Decommissioning, LivenessInfo::Live);
+        (leaving.operational, leaving.liveness) =
+            (OperationalInfo::Decommissioning, LivenessInfo::Live);
         let mut other = datanode();
         other.datanode.id = DatanodeId(Uuid::from_u128(2));
         (other.operational, other.liveness) = (OperationalInfo::InService, LivenessInfo::Live);
@@ -461,8 +505,9 @@ mod tests {
         let all = [leaving.clone(), other];
         assert_eq!(
             missing_text(&leaving, Some(&repair), &all),
-            "d1 is decommissioning: 3 containers to be copied elsewhere, no copy under way; 1 other datanode in service \
-             could take them: each needs one without a replica of it and with room"
+            "d1 is decommissioning: 3 containers to be copied elsewhere, no copy under way; 1 \
+             other datanode in service could take them: each needs one without a replica of it \
+             and with room"
         );
         repair.missing = 1;
         repair.copies = vec![CopyInfo {
@@ -474,8 +519,8 @@ mod tests {
         }];
         assert_eq!(
             missing_text(&leaving, Some(&repair), &all),
-            "d1 is decommissioning: 3 containers to be copied elsewhere, 1 copy under way; no whole replica of 1 container \
-             can be reached"
+            "d1 is decommissioning: 3 containers to be copied elsewhere, 1 copy under way; no \
+             whole replica of 1 container can be reached"
         );
         assert!(missing_text(&leaving, None, &[]).ends_with("copied elsewhere"));
         leaving.containers_needing_it = 0;
@@ -485,7 +530,9 @@ mod tests {
     #[test]
     fn wait_outlives_a_change_of_leaders_and_no_refusal() {
         let error = |code: &str| Refusal { code: code.to_owned(), message: String::new() }.into();
-        assert!(["unavailable", "unreachable", "outcome_unknown"].map(error).iter().all(is_passing));
+        assert!(
+            ["unavailable", "unreachable", "outcome_unknown"].map(error).iter().all(is_passing)
+        );
         assert!(!["conflict", "not_found", "unauthenticated"].map(error).iter().any(is_passing));
         let mut gone = datanode();
         assert!(is_on_its_way(&gone));
@@ -503,7 +550,8 @@ mod tests {
         };
         assert_eq!(
             loss_text(&loss),
-            "Nowhere else: 7 containers (3, 9, ...), with more than 2 keys:\n  photos/a\n  logs/b\\n"
+            "Nowhere else: 7 containers (3, 9, ...), with more than 2 keys:\n  photos/a\n  \
+             logs/b\\n"
         );
     }
 }

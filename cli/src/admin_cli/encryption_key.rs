@@ -1,4 +1,5 @@
-//! `ferrozone admin encryption-key`: manages the keys of the built-in key service, by which objects are encrypted.
+//! `ferrozone admin encryption-key`: manages the keys of the built-in key service, by which objects
+//! are encrypted.
 
 use clap::Subcommand;
 use serde_json::json;
@@ -41,7 +42,9 @@ pub(super) async fn run(screen: &Screen, command: EncryptionKeyCommand) -> anyho
             return screen.show("/api/v1/encryption-keys", show).await;
         }
         EncryptionKeyCommand::Create { key } => (key, EncryptionKeyChange::Create, "created"),
-        EncryptionKeyCommand::Rotate { key } => (key, EncryptionKeyChange::Rotate, "has new material"),
+        EncryptionKeyCommand::Rotate { key } => {
+            (key, EncryptionKeyChange::Rotate, "has new material")
+        }
         EncryptionKeyCommand::Disable { key } => (key, EncryptionKeyChange::Disable, "disabled"),
         EncryptionKeyCommand::Enable { key } => (key, EncryptionKeyChange::Enable, "enabled"),
     };
@@ -60,7 +63,12 @@ fn list_text(keys: &[EncryptionKeyInfo], now_ms: UnixMs) -> String {
             (true, true) => "enabled",
             (true, false) => "disabled",
         };
-        vec![printable(&key.key), state.to_owned(), key.versions.to_string(), ago(key.rotated_ms, now_ms)]
+        vec![
+            printable(&key.key),
+            state.to_owned(),
+            key.versions.to_string(),
+            ago(key.rotated_ms, now_ms),
+        ]
     };
     table(&["KEY", "STATE", "VERSIONS", "LATEST VERSION"], keys.iter().map(row))
 }

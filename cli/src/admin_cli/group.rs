@@ -33,11 +33,13 @@ pub(super) enum GroupCommand {
     RemovePeer {
         /// Name of its node, or its raft id.
         peer: String,
-        /// Go on even if the rest survives fewer failures or has no active majority. The last voter is never removed.
+        /// Go on even if the rest survives fewer failures or has no active majority. The last voter
+        /// is never removed.
         #[arg(long)]
         force: bool,
     },
-    /// Save a backup of its metadata in a file, for `ferrozone cluster restore`. Back up OM first, then SCM.
+    /// Save a backup of its metadata in a file, for `ferrozone cluster restore`. Back up OM first,
+    /// then SCM.
     Backup {
         /// File to create. It must not exist.
         file: PathBuf,
@@ -54,7 +56,8 @@ pub(super) enum GroupCommand {
 pub(super) enum OmCommand {
     #[command(flatten)]
     Group(GroupCommand),
-    /// Confirm that the clock of OM's leader is right, so that it dates objects and ends locks. `status` says when that is needed.
+    /// Confirm that the clock of OM's leader is right, so that it dates objects and ends locks.
+    /// `status` says when that is needed.
     ConfirmTime,
     /// Set on how many datanodes new keys are stored, for the cluster or for one bucket.
     SetReplication {
@@ -142,10 +145,16 @@ async fn confirm_time(screen: &Screen) -> anyhow::Result<()> {
     screen.done(&answer, &text)
 }
 
-pub(super) async fn run(screen: &Screen, service: Service, command: GroupCommand) -> anyhow::Result<()> {
+pub(super) async fn run(
+    screen: &Screen,
+    service: Service,
+    command: GroupCommand,
+) -> anyhow::Result<()> {
     match command {
         GroupCommand::Show => show(screen, service).await,
-        GroupCommand::Members => screen.show(&service.path(), |group: GroupInfo| group_text(&group)).await,
+        GroupCommand::Members => {
+            screen.show(&service.path(), |group: GroupInfo| group_text(&group)).await
+        }
         GroupCommand::AddPeer { peer, patience } => {
             let member = peer.member(screen, service)?;
             membership::add(screen, service, &member, &patience).await?;
@@ -160,12 +169,16 @@ pub(super) async fn run(screen: &Screen, service: Service, command: GroupCommand
         GroupCommand::Backup { file } => {
             let length = crate::backup::keep(&screen.api, service.name(), &file).await?;
             let answer = json!({ "file": file, "bytes": length });
-            screen
-                .done(&answer, &format!("{} of {} are in {}.", size(length), service.name(), file.display()))
+            screen.done(
+                &answer,
+                &format!("{} of {} are in {}.", size(length), service.name(), file.display()),
+            )
         }
         GroupCommand::TransferLeader { to } => {
             let raft_id = match to {
-                Some(to) => Some(find(&screen.api.get(&service.path()).await?, &to)?.member.raft_id),
+                Some(to) => {
+                    Some(find(&screen.api.get(&service.path()).await?, &to)?.member.raft_id)
+                }
                 None => None,
             };
             membership::transfer(screen, service, raft_id).await?;
@@ -198,14 +211,14 @@ pub(super) fn member_name(member: &Member) -> String {
 
 /// Finds a member by its node's name or its raft id.
 pub(super) fn find<'a>(group: &'a GroupInfo, peer: &str) -> anyhow::Result<&'a MemberInfo> {
-    let named: Vec<&MemberInfo> = group.members.iter().filter(|member| member.member.node == peer).collect();
+    let named: Vec<&MemberInfo> =
+        group.members.iter().filter(|member| member.member.node == peer).collect();
     if let [member] = named.as_slice() {
         return Ok(member);
     }
-    let by_id = peer
-        .parse()
-        .ok()
-        .and_then(|raft_id: u64| group.members.iter().find(|member| member.member.raft_id == raft_id));
+    let by_id = peer.parse().ok().and_then(|raft_id: u64| {
+        group.members.iter().find(|member| member.member.raft_id == raft_id)
+    });
     by_id.with_context(|| {
         let known: Vec<String> = group
             .members
@@ -219,7 +232,11 @@ pub(super) fn find<'a>(group: &'a GroupInfo, peer: &str) -> anyhow::Result<&'a M
 fn om_text(om: &OmOverview, now_ms: UnixMs) -> String {
     let backlog = match om.deletion_oldest_ms {
         Some(oldest_ms) => {
-            format!("{}, the oldest freed {}", count(om.deletion_backlog, "block"), ago(oldest_ms, now_ms))
+            format!(
+                "{}, the oldest freed {}",
+                count(om.deletion_backlog, "block"),
+                ago(oldest_ms, now_ms)
+            )
         }
         None => count(om.deletion_backlog, "block"),
     };
@@ -334,8 +351,8 @@ mod tests {
         assert_eq!(
             om_text(&om, 61_000),
             "volumes      1\nbuckets      2\nkeys         3, 5.0 GiB\nreplication  3 datanodes\n\
-             sessions     1 of gateways, 1 loan\nuploads      0\ndeletion     4 blocks, the oldest freed 60 s ago\n\
-             work         0 items\n"
+             sessions     1 of gateways, 1 loan\nuploads      0\ndeletion     4 blocks, the \
+             oldest freed 60 s ago\nwork         0 items\n"
         );
         let scm = ScmOverview {
             open: 1,

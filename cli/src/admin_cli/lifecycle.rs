@@ -1,4 +1,5 @@
-//! `ferrozone admin lifecycle status | pause | resume | preview`: what lifecycle rules did, and what they would do.
+//! `ferrozone admin lifecycle status | pause | resume | preview`: what lifecycle rules did, and
+//! what they would do.
 
 use std::path::{Path, PathBuf};
 
@@ -21,15 +22,18 @@ const EXAMPLES_MAX: usize = 3;
 pub(crate) enum LifecycleCommand {
     /// Show what lifecycle rules removed and moved, and what comes next.
     Status,
-    /// Pause the rules of all buckets: nothing is removed or moved until `resume`, even after a restart.
+    /// Pause the rules of all buckets: nothing is removed or moved until `resume`, even after a
+    /// restart.
     Pause,
     /// Let rules act again.
     Resume,
-    /// Show how much each rule of a bucket would remove or move today and within 30 days. Nothing is changed.
+    /// Show how much each rule of a bucket would remove or move today and within 30 days. Nothing
+    /// is changed.
     Preview {
         /// The bucket.
         bucket: String,
-        /// Rules to try instead of the bucket's own: XML, or the JSON of `aws s3api put-bucket-lifecycle-configuration`.
+        /// Rules to try instead of the bucket's own: XML, or the JSON of
+        /// `aws s3api put-bucket-lifecycle-configuration`.
         #[arg(long, value_name = "FILE")]
         rules: Option<PathBuf>,
     },
@@ -41,10 +45,17 @@ pub(super) async fn run(screen: &Screen, command: LifecycleCommand) -> anyhow::R
             screen.show("/api/v1/lifecycle", |status| status_text(&status, clock::now_ms())).await
         }
         LifecycleCommand::Pause => {
-            pause(screen, true, "Lifecycle rules do nothing until `ferrozone admin lifecycle resume`.").await
+            pause(
+                screen,
+                true,
+                "Lifecycle rules do nothing until `ferrozone admin lifecycle resume`.",
+            )
+            .await
         }
         LifecycleCommand::Resume => pause(screen, false, "Lifecycle rules act again.").await,
-        LifecycleCommand::Preview { bucket, rules } => preview(screen, &bucket, rules.as_deref()).await,
+        LifecycleCommand::Preview { bucket, rules } => {
+            preview(screen, &bucket, rules.as_deref()).await
+        }
     }
 }
 
@@ -60,8 +71,8 @@ async fn preview(screen: &Screen, bucket: &str, rules: Option<&Path>) -> anyhow:
         None => None,
         Some(file) => {
             let text = std::fs::read(file).with_context(|| format!("read {}", file.display()))?;
-            let rules =
-                gateway::read_lifecycle_file(&text).map_err(|why| anyhow!("{}: {why}", file.display()))?;
+            let rules = gateway::read_lifecycle_file(&text)
+                .map_err(|why| anyhow!("{}: {why}", file.display()))?;
             Some(rules)
         }
     };
@@ -82,7 +93,8 @@ async fn preview(screen: &Screen, bucket: &str, rules: Option<&Path>) -> anyhow:
     screen.print(answer, |answer| Ok(preview_text(&read(answer)?, clock::now_ms())))
 }
 
-/// Adds the next page of a preview. If the bucket's rules have changed in between, rules are told apart by their ids.
+/// Adds the next page of a preview. If the bucket's rules have changed in between, rules are told
+/// apart by their ids.
 fn add(whole: &mut LifecyclePreview, page: LifecyclePreview) {
     whole.looked_at += page.looked_at;
     whole.next = page.next;
@@ -107,7 +119,8 @@ fn sized(number: u64, noun: &str, bytes: u64) -> Option<String> {
 fn plan_text(counts: &LifecycleCounts) -> String {
     let removed = LifecycleCounts { moved: 0, ..*counts };
     let removal = (removed.total() > 0).then(|| format!("remove {}", removed_text(counts)));
-    let moved = sized(counts.moved, "version", counts.moved_bytes).map(|moved| format!("move {moved}"));
+    let moved =
+        sized(counts.moved, "version", counts.moved_bytes).map(|moved| format!("move {moved}"));
     let parts: Vec<String> = removal.into_iter().chain(moved).collect();
     if parts.is_empty() { "nothing".to_owned() } else { parts.join(", ") }
 }
@@ -129,7 +142,11 @@ fn status_text(status: &LifecycleStatus, now_ms: UnixMs) -> String {
     let now = match (&status.bucket, status.waiting) {
         _ if status.is_paused => "paused by an operator".to_owned(),
         (Some(bucket), _) => {
-            let key = status.key.as_deref().map(|key| format!(", at {}", printable(key))).unwrap_or_default();
+            let key = status
+                .key
+                .as_deref()
+                .map(|key| format!(", at {}", printable(key)))
+                .unwrap_or_default();
             format!("looking through {bucket}{key}")
         }
         (None, 0) => "nothing to do".to_owned(),
@@ -152,10 +169,14 @@ fn status_text(status: &LifecycleStatus, now_ms: UnixMs) -> String {
         lines.insert(2, ("moved", format!("{moved} to other storage classes")));
     }
     if status.day_ms != Day::REAL.ms() {
-        lines.push(("day", format!("{}: OBJECTS ARE DELETED EARLY (om.lifecycle_day)", span(status.day_ms))));
+        lines.push((
+            "day",
+            format!("{}: OBJECTS ARE DELETED EARLY (om.lifecycle_day)", span(status.day_ms)),
+        ));
     }
     if status.is_clock_held {
-        let why = "has jumped forward, so rules act later; once it is right: ferrozone admin om confirm-time";
+        let why = "has jumped forward, so rules act later; once it is right: ferrozone admin om \
+                   confirm-time";
         lines.push(("clock", why.to_owned()));
     }
     if let Some(error) = &status.error {
@@ -185,12 +206,16 @@ fn preview_text(preview: &LifecyclePreview, now_ms: UnixMs) -> String {
     });
     let examples: Vec<Vec<String>> = examples.collect();
     if !examples.is_empty() {
-        text.push_str(&format!("\nFor example:\n\n{}", table(&["rule", "what", "key", "due"], examples)));
+        text.push_str(&format!(
+            "\nFor example:\n\n{}",
+            table(&["rule", "what", "key", "due"], examples)
+        ));
     }
     if preview.is_versioned && preview.rules.iter().any(|rule| rule.in_30_days.objects > 0) {
         text.push_str(
-            "\nThe bucket is versioned: its objects get a delete marker. They can be brought back until a rule about noncurrent \
-             versions deletes them for good, which the numbers above do not count yet.\n",
+            "\nThe bucket is versioned: its objects get a delete marker. They can be brought \
+             back until a rule about noncurrent versions deletes them for good, which the \
+             numbers above do not count yet.\n",
         );
     }
     text.push_str("\nNothing was changed.\n");
@@ -204,9 +229,14 @@ mod tests {
     use super::*;
 
     fn page(id: &str, objects: u64, due_ms: UnixMs, next: Option<&str>) -> LifecyclePreview {
-        let counts = LifecycleCounts { objects, object_bytes: objects << 20, ..LifecycleCounts::default() };
-        let example =
-            LifecycleExample { key: format!("k{due_ms}"), kind: "object".to_owned(), due_ms, class: None };
+        let counts =
+            LifecycleCounts { objects, object_bytes: objects << 20, ..LifecycleCounts::default() };
+        let example = LifecycleExample {
+            key: format!("k{due_ms}"),
+            kind: "object".to_owned(),
+            due_ms,
+            class: None,
+        };
         let rule = RulePreview {
             id: id.to_owned(),
             now: LifecycleCounts::default(),
@@ -225,7 +255,8 @@ mod tests {
     fn pages_are_added_up() {
         let mut whole = page("a", 2, 7_200_000, Some("x"));
         let mut last = page("b", 0, 3_600_000, None);
-        last.rules[0].now = LifecycleCounts { moved: 1, moved_bytes: 1 << 20, ..LifecycleCounts::default() };
+        last.rules[0].now =
+            LifecycleCounts { moved: 1, moved_bytes: 1 << 20, ..LifecycleCounts::default() };
         last.rules[0].in_30_days =
             LifecycleCounts { moved: 2, moved_bytes: 3 << 20, uploads: 1, ..last.rules[0].now };
         last.rules[0].examples[0].class = Some("GLACIER_IR".to_owned());
@@ -235,15 +266,12 @@ mod tests {
         assert_eq!((whole.looked_at, whole.next.as_deref()), (30, None));
         assert_eq!(
             preview_text(&whole, 0),
-            "RULE  WOULD DO NOW              WITHIN 30 DAYS\n\
-             a     nothing                   remove 3 objects (3.0 MiB)\n\
-             b     move 1 version (1.0 MiB)  remove 1 unfinished upload, move 2 versions (3.0 MiB)\n\n\
-             For example:\n\n\
-             RULE  WHAT                  KEY       DUE\n\
-             a     object                k3600000  in 60 min\n\
-             a     object                k7200000  in 2 h\n\
-             b     object to GLACIER_IR  k3600000  in 60 min\n\n\
-             Nothing was changed.\n"
+            "RULE  WOULD DO NOW              WITHIN 30 DAYS\na     nothing                   \
+             remove 3 objects (3.0 MiB)\nb     move 1 version (1.0 MiB)  remove 1 unfinished \
+             upload, move 2 versions (3.0 MiB)\n\nFor example:\n\nRULE  WHAT                  \
+             KEY       DUE\na     object                k3600000  in 60 min\na     \
+             object                k7200000  in 2 h\nb     object to GLACIER_IR  k3600000  in 60 \
+             min\n\nNothing was changed.\n"
         );
     }
 }

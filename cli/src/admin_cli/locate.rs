@@ -1,4 +1,5 @@
-//! `ferrozone admin where s3://bucket/key`: shows the key's blocks, their containers, and their datanodes and disks.
+//! `ferrozone admin where s3://bucket/key`: shows the key's blocks, their containers, and their
+//! datanodes and disks.
 
 use admin::view::{BlockLocation, KeyLocation};
 use anyhow::bail;
@@ -9,7 +10,11 @@ use super::{Screen, with_query, word};
 use crate::reach::read;
 use crate::show::{ago, fields, replicas, short, size, table};
 
-pub(super) async fn run(screen: &Screen, key: &str, version_id: Option<&str>) -> anyhow::Result<()> {
+pub(super) async fn run(
+    screen: &Screen,
+    key: &str,
+    version_id: Option<&str>,
+) -> anyhow::Result<()> {
     let (bucket, key) = split(key)?;
     let path = |from: u64| {
         let query = [
@@ -52,7 +57,8 @@ fn text(key: &KeyLocation, now_ms: UnixMs) -> String {
         return format!("{head}\nIt has no blocks: it is empty.\n");
     }
     let rows = key.blocks.iter().flat_map(block_rows);
-    let header = [">from byte", ">length", "block", "container", "health", "datanode", "disk", "replica"];
+    let header =
+        [">from byte", ">length", "block", "container", "health", "datanode", "disk", "replica"];
     format!("{head}\n{}", table(&header, rows))
 }
 
@@ -75,11 +81,16 @@ fn block_rows(block: &BlockLocation) -> Vec<Vec<String>> {
     }
     let lines = block.replicas.iter().enumerate().map(|(index, replica)| {
         let first: Vec<String> = if index == 0 { shared.to_vec() } else { blank().collect() };
-        let node = if replica.node.is_empty() { short(&replica.datanode) } else { replica.node.clone() };
+        let node =
+            if replica.node.is_empty() { short(&replica.datanode) } else { replica.node.clone() };
         let standing = replicas_text(std::slice::from_ref(replica));
         // Take what follows the name, such as `dead` from `d1 (dead)`.
-        let trouble =
-            standing.strip_prefix(&node).unwrap_or_default().trim().trim_matches(['(', ')']).to_owned();
+        let trouble = standing
+            .strip_prefix(&node)
+            .unwrap_or_default()
+            .trim()
+            .trim_matches(['(', ')'])
+            .to_owned();
         let health = if trouble.is_empty() { "good".to_owned() } else { trouble };
         first.into_iter().chain([node, replica.disk.clone(), health]).collect()
     });
@@ -129,16 +140,20 @@ mod tests {
             etag: "ab".to_owned(),
             modified_ms: 0,
             replication: Replication::Three,
-            blocks: vec![block(0, Some(ContainerState::Open), replicas), block(1 << 20, None, Vec::new())],
+            blocks: vec![
+                block(0, Some(ContainerState::Open), replicas),
+                block(1 << 20, None, Vec::new()),
+            ],
             next_from: None,
         };
         assert_eq!(
             text(&key, 5000),
-            "key          s3://b/a/k\nsize         2.0 MiB\netag         ab\nwritten      5 s ago\nreplication  3 datanodes\n\n\
-             FROM BYTE   LENGTH  BLOCK  CONTAINER       HEALTH   DATANODE  DISK   REPLICA\n\
-             \x20       0  1.0 MiB  3/7    open            healthy  d1        disk1  good\n\
-             \x20                                                   d2        disk1  dead\n\
-             \x20 1048576  1.0 MiB  3/7    unknown to scm  healthy  none\n"
+            "key          s3://b/a/k\nsize         2.0 MiB\netag         ab\nwritten      5 s \
+             ago\nreplication  3 datanodes\n\nFROM BYTE   LENGTH  BLOCK  CONTAINER       \
+             HEALTH   DATANODE  DISK   REPLICA\n\x20       0  1.0 MiB  3/7    open            \
+             healthy  d1        disk1  \
+             good\n\x20                                                   d2        disk1  \
+             dead\n\x20 1048576  1.0 MiB  3/7    unknown to scm  healthy  none\n"
         );
     }
 }

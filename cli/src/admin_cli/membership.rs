@@ -1,15 +1,19 @@
-//! Adds, replaces and removes members of the Raft groups, and reports progress until the change is complete.
+//! Adds, replaces and removes members of the Raft groups, and reports progress until the change is
+//! complete.
 //!
 //! ```text
 //!   add:      refused without the file of a node that waits -> learner -> catches up -> voter
 //!   replace:  add in both groups -> remove the lost one from both
 //! ```
 //!
-//! Every step first checks whether it is already done, so that an interrupted command can simply be repeated.
+//! Every step first checks whether it is already done, so that an interrupted command can simply be
+//! repeated.
 //!
 //! Invariants:
-//! * A lost member is removed only after its successor votes, so that the group never gets smaller than necessary.
-//! * The final decision is the leader's: it refuses a change that would cost the group its majority.
+//! * A lost member is removed only after its successor votes, so that the group never gets smaller
+//!   than necessary.
+//! * The final decision is the leader's: it refuses a change that would cost the group its
+//!   majority.
 //!
 //! Not here: joint consensus, catching up (the crate `consensus`).
 
@@ -31,7 +35,8 @@ use crate::reach::Refusal;
 const LOOK_INTERVAL: Duration = Duration::from_millis(300);
 /// How long to wait for a new leader to answer. The other members find it within this.
 const LEADER_PATIENCE: Duration = Duration::from_secs(5);
-/// A replica counts as caught up when it is at most this many entries behind, because new entries keep coming.
+/// A replica counts as caught up when it is at most this many entries behind, because new entries
+/// keep coming.
 const BEHIND_MAX: u64 = 100;
 
 /// Which node to add.
@@ -64,14 +69,19 @@ impl NewPeer {
     }
 }
 
-/// Returns the replica that a configured node is waiting to become. `None` if it has no role of this service.
-fn waiting_member(screen: &Screen, file: &Path, service: Service) -> anyhow::Result<Option<Member>> {
+/// Returns the replica that a configured node is waiting to become. `None` if it has no role of
+/// this service.
+fn waiting_member(
+    screen: &Screen,
+    file: &Path,
+    service: Service,
+) -> anyhow::Result<Option<Member>> {
     let config = Config::load(Some(file), std::iter::empty())?;
     let cluster = Cluster::load(&config.cluster_file())?;
     if cluster.id != screen.api.cluster() {
         bail!(
-            "{} is of cluster {}, the members are of cluster {}: make the node's files by `ferrozone cluster add-node` \
-             from the directory of that cluster",
+            "{} is of cluster {}, the members are of cluster {}: make the node's files by \
+             `ferrozone cluster add-node` from the directory of that cluster",
             file.display(),
             cluster.id,
             screen.api.cluster()
@@ -80,8 +90,8 @@ fn waiting_member(screen: &Screen, file: &Path, service: Service) -> anyhow::Res
     let Some(place) = config.place(service.group())? else { return Ok(None) };
     if !place.is_joining {
         bail!(
-            "{} is one of the first voters, which are members from the beginning; a node that is to be added is made by \
-             `ferrozone cluster add-node`",
+            "{} is one of the first voters, which are members from the beginning; a node that is \
+             to be added is made by `ferrozone cluster add-node`",
             config.node.name
         );
     }
@@ -129,8 +139,8 @@ pub(super) async fn add(
         }
         if began.elapsed() >= patience.timeout {
             let message = format!(
-                "{}: {} (raft id {}) did not catch up within {} s and stays a learner ({told}). Is its server running? Look at \
-                 its log, then give the command again",
+                "{}: {} (raft id {}) did not catch up within {} s and stays a learner ({told}). \
+                 Is its server running? Look at its log, then give the command again",
                 service.name(),
                 member.node,
                 member.raft_id,
@@ -147,7 +157,8 @@ fn standing<'a>(group: &'a GroupInfo, member: &Member) -> anyhow::Result<Option<
     let found = group.members.iter().find(|info| info.member.raft_id == member.raft_id);
     if found.is_some_and(|info| info.member.incarnation != member.incarnation) {
         return Err(Refusal::conflict(format!(
-            "{} has another member with raft id {}: make the node's files anew by `ferrozone cluster add-node`",
+            "{} has another member with raft id {}: make the node's files anew by `ferrozone \
+             cluster add-node`",
             group.group, member.raft_id
         ))
         .into());
@@ -173,7 +184,11 @@ fn progress(group: &GroupInfo, info: &MemberInfo) -> Progress {
 }
 
 async fn promote(screen: &Screen, service: Service, raft_id: u64) -> anyhow::Result<()> {
-    screen.api.ask("POST", &format!("{}/members/{raft_id}/promote", service.path()), None).await.map(drop)
+    screen
+        .api
+        .ask("POST", &format!("{}/members/{raft_id}/promote", service.path()), None)
+        .await
+        .map(drop)
 }
 
 fn is_conflict(error: &anyhow::Error) -> bool {
@@ -197,7 +212,11 @@ pub(super) async fn remove(
 }
 
 /// Hands leadership to another voter, and waits until the new leader answers.
-pub(super) async fn transfer(screen: &Screen, service: Service, raft_id: Option<u64>) -> anyhow::Result<()> {
+pub(super) async fn transfer(
+    screen: &Screen,
+    service: Service,
+    raft_id: Option<u64>,
+) -> anyhow::Result<()> {
     let body = json!({ "raft_id": raft_id });
     screen.api.ask("POST", &format!("{}/transfer", service.path()), Some(body)).await?;
     let began = tokio::time::Instant::now();
@@ -205,7 +224,10 @@ pub(super) async fn transfer(screen: &Screen, service: Service, raft_id: Option<
         let group: GroupInfo = screen.api.get(&service.path()).await?;
         // Only the leader knows how far the others are, and a new one needs a moment to learn it.
         let speaks_itself = group.leader == Some(group.raft_id)
-            && group.members.iter().any(|info| info.is_leader && info.member.raft_id == group.raft_id);
+            && group
+                .members
+                .iter()
+                .any(|info| info.is_leader && info.member.raft_id == group.raft_id);
         if speaks_itself && raft_id.is_none_or(|raft_id| group.raft_id == raft_id) {
             break;
         }
@@ -222,7 +244,8 @@ struct Joining {
     lost: Vec<u64>,
 }
 
-/// Adds a node to the groups of its roles. If `old` is given, removes that node from them afterwards.
+/// Adds a node to the groups of its roles. If `old` is given, removes that node from them
+/// afterwards.
 pub(super) async fn add_node(
     screen: &Screen,
     new: &Path,
@@ -234,8 +257,10 @@ pub(super) async fn add_node(
         let Some(member) = waiting_member(screen, new, service)? else { continue };
         let group: GroupInfo = screen.api.get(&service.path()).await?;
         let is_old = |info: &&MemberInfo| old == Some(info.member.node.as_str());
-        let lost: Vec<u64> = group.members.iter().filter(is_old).map(|info| info.member.raft_id).collect();
-        // If the command is repeated after it was done, the new node has already replaced the old one.
+        let lost: Vec<u64> =
+            group.members.iter().filter(is_old).map(|info| info.member.raft_id).collect();
+        // If the command is repeated after it was done, the new node has already replaced the old
+        // one.
         if let Some(old) = old.filter(|_| lost.is_empty())
             && standing(&group, &member)?.is_none()
         {
@@ -245,8 +270,8 @@ pub(super) async fn add_node(
     }
     if all.is_empty() {
         bail!(
-            "{} has neither om nor scm: start its server, nothing is to be added; a lost datanode is struck off by `ferrozone \
-             admin datanode forget`",
+            "{} has neither om nor scm: start its server, nothing is to be added; a lost \
+             datanode is struck off by `ferrozone admin datanode forget`",
             new.display()
         );
     }
@@ -256,7 +281,11 @@ pub(super) async fn add_node(
     for Joining { service, member, lost } in &all {
         for raft_id in lost.iter().filter(|raft_id| **raft_id != member.raft_id) {
             remove(screen, *service, *raft_id, false).await?;
-            eprintln!("{}: {} (raft id {raft_id}): removed", service.name(), old.unwrap_or_default());
+            eprintln!(
+                "{}: {} (raft id {raft_id}): removed",
+                service.name(),
+                old.unwrap_or_default()
+            );
         }
     }
     show_both(screen).await
@@ -272,8 +301,9 @@ pub(super) async fn remove_node(screen: &Screen, node: &str, force: bool) -> any
         }
     }
     if found.is_empty() {
-        let message =
-            format!("neither om nor scm has one member {node:?}: `ferrozone admin om members` lists them");
+        let message = format!(
+            "neither om nor scm has one member {node:?}: `ferrozone admin om members` lists them"
+        );
         return Err(Refusal { code: "not_found".to_owned(), message }.into());
     }
     for (service, raft_id) in found {
@@ -314,7 +344,9 @@ mod tests {
         info.match_index = Some(4950);
         assert!(matches!(progress(&group, &info), Progress::Ready));
         info.is_active = Some(false);
-        assert!(matches!(progress(&group, &info), Progress::Away(word) if word.contains("must run")));
+        assert!(
+            matches!(progress(&group, &info), Progress::Away(word) if word.contains("must run"))
+        );
         (info.is_active, info.match_index) = (None, None);
         assert!(matches!(progress(&group, &info), Progress::Away(_)));
     }

@@ -1,15 +1,19 @@
-//! `ferrozone admin`: shows and controls a cluster through the admin API. Each resource has its own commands.
+//! `ferrozone admin`: shows and controls a cluster through the admin API. Each resource has its own
+//! commands.
 //!
-//! * `status`: problems, then the cluster at a glance. `group`: OM, SCM and their Raft groups. `membership`: adding and
-//!   removing members. `datanode`, `container`, `repair`, `locate` (`where`), `damage`: one resource each. `access`: who may
-//!   do what. `encryption_key`: keys of the built-in key service.
+//! * `status`: problems, then the cluster at a glance. `group`: OM, SCM and their Raft groups.
+//!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
+//!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
+//!   the built-in key service.
 //!
-//! A command calls the API, then shows a table for people, or with `--json` the API's own answer. The functions that
-//! make the text depend only on the answer and the current time, so that tests can compare their output.
+//! A command calls the API, then shows a table for people, or with `--json` the API's own answer.
+//! The functions that make the text depend only on the answer and the current time, so that tests
+//! can compare their output.
 //!
 //! Invariants:
 //! * Commands show only what the admin API returns.
-//! * A request that would remove redundancy or data is first made without force. The refusal says what would be lost.
+//! * A request that would remove redundancy or data is first made without force. The refusal says
+//!   what would be lost.
 //!
 //! Not here: reaching the API and exit codes (`reach`), the namespace (`sh_cli`).
 
@@ -71,7 +75,8 @@ enum AdminCommand {
     RemoveNode {
         /// Name of the node, or its raft id.
         node: String,
-        /// Go on even if the rest survives fewer failures or has no active majority. The last voter is never removed.
+        /// Go on even if the rest survives fewer failures or has no active majority. The last voter
+        /// is never removed.
         #[arg(long)]
         force: bool,
     },
@@ -115,7 +120,8 @@ enum AdminCommand {
     EncryptionKey(encryption_key::EncryptionKeyCommand),
     /// Show what is damaged beyond repair: keys that cannot be read, and damaged rows of metadata.
     Damage,
-    /// Delete a key whose metadata is damaged, or its damaged versions. Refused if it can be deleted as usual.
+    /// Delete a key whose metadata is damaged, or its damaged versions. Refused if it can be
+    /// deleted as usual.
     DeleteDamaged {
         /// s3://bucket/key
         key: String,
@@ -137,7 +143,9 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::AddNode { new, patience } => {
             membership::add_node(&screen, &new, None, &patience).await?;
         }
-        AdminCommand::RemoveNode { node, force } => membership::remove_node(&screen, &node, force).await?,
+        AdminCommand::RemoveNode { node, force } => {
+            membership::remove_node(&screen, &node, force).await?
+        }
         AdminCommand::ReplaceNode { old, new, patience } => {
             membership::add_node(&screen, &new, Some(&old), &patience).await?;
         }
@@ -153,7 +161,9 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::EncryptionKey(command) => encryption_key::run(&screen, command).await?,
         AdminCommand::Damage => damage::run(&screen).await?,
         AdminCommand::DeleteDamaged { key } => damage::delete(&screen, &key).await?,
-        AdminCommand::Get { path } => screen.print_json(&screen.api.ask("GET", &path, None).await?)?,
+        AdminCommand::Get { path } => {
+            screen.print_json(&screen.api.ask("GET", &path, None).await?)?
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -199,7 +209,10 @@ impl Screen {
 
     /// Prints an answer as JSON.
     pub(crate) fn print_json(&self, answer: &Value) -> anyhow::Result<()> {
-        print_text(&format!("{}\n", serde_json::to_string_pretty(answer).context("print the answer")?))
+        print_text(&format!(
+            "{}\n",
+            serde_json::to_string_pretty(answer).context("print the answer")?
+        ))
     }
 }
 
@@ -228,7 +241,8 @@ pub(crate) fn with_query(path: &str, parameters: &[(&str, Option<String>)]) -> S
     if given.is_empty() { path.to_owned() } else { format!("{path}?{}", given.join("&")) }
 }
 
-/// Returns a value's JSON name as words in lower case: `in service` for `in_service`, and `closed` for `Closed`.
+/// Returns a value's JSON name as words in lower case: `in service` for `in_service`, and `closed`
+/// for `Closed`.
 pub(crate) fn word(value: &impl serde::Serialize) -> String {
     let word = serde_json::to_value(value).ok();
     let word = word.as_ref().and_then(Value::as_str).unwrap_or("?");

@@ -51,13 +51,19 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
     let silent = || "no answer".to_owned();
     lines.push(("om", status.om_group.as_ref().map_or_else(silent, group)));
     lines.push(("scm", status.scm_group.as_ref().map_or_else(silent, group)));
-    let live = status.datanodes.iter().filter(|datanode| datanode.liveness == LivenessInfo::Live).count();
+    let live =
+        status.datanodes.iter().filter(|datanode| datanode.liveness == LivenessInfo::Live).count();
     let disks = || status.datanodes.iter().flat_map(|datanode| &datanode.disks);
     let capacity: u64 = disks().map(|disk| disk.capacity_bytes).sum();
     let available: u64 = disks().map(|disk| disk.available_bytes).sum();
     lines.push((
         "datanodes",
-        format!("{live} of {} live; {} of {} free", status.datanodes.len(), size(available), size(capacity)),
+        format!(
+            "{live} of {} live; {} of {} free",
+            status.datanodes.len(),
+            size(available),
+            size(capacity)
+        ),
     ));
     if let Some(om) = &status.om {
         lines.push((
@@ -105,7 +111,8 @@ fn overview(status: &ClusterStatus) -> Vec<(&'static str, String)> {
 
 /// Describes a group as `3 voters, m1 leads, term 4`.
 fn group(group: &GroupInfo) -> String {
-    let of_role = |role: MemberRole| group.members.iter().filter(|member| member.role == role).count() as u64;
+    let of_role =
+        |role: MemberRole| group.members.iter().filter(|member| member.role == role).count() as u64;
     let leader = group.members.iter().find(|member| Some(member.member.raft_id) == group.leader);
     let leader = match leader {
         Some(leader) => format!("{} leads", super::group::member_name(&leader.member)),
@@ -116,7 +123,11 @@ fn group(group: &GroupInfo) -> String {
         0 => String::new(),
         number => format!(", {}", count(number, "learner")),
     };
-    format!("{}{learners}, {leader}, term {}", count(of_role(MemberRole::Voter), "voter"), group.term)
+    format!(
+        "{}{learners}, {leader}, term {}",
+        count(of_role(MemberRole::Voter), "voter"),
+        group.term
+    )
 }
 
 /// Lists the numbers that are not zero. `none` if all are.

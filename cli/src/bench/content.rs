@@ -1,9 +1,10 @@
 //! The bodies of objects. They are cheap to make, to sign and to check, and no two are alike.
 //!
-//! All bodies of one size share a pseudo-random beginning and differ in their last 32 bytes, which name the object and
-//! the write. So a server cannot reuse a body that it has seen, the SHA-256 of a signed body costs one block (the
-//! digest of the beginning is kept), and a reader can tell whose bytes it got. But a server that deduplicates parts of
-//! objects would still find the beginnings alike.
+//! All bodies of one size share a pseudo-random beginning and differ in their last 32 bytes, which
+//! name the object and the write. So a server cannot reuse a body that it has seen, the SHA-256 of
+//! a signed body costs one block (the digest of the beginning is kept), and a reader can tell whose
+//! bytes it got. But a server that deduplicates parts of objects would still find the beginnings
+//! alike.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use bytes::Bytes;
 use s3_client::Payload;
 use sha2::{Digest, Sha256};
 
-/// Length of the last part of a body: object, write, and 16 bytes that depend on both and on the seed.
+/// Length of the last part of a body: object, write, and 16 bytes that depend on both and on the
+/// seed.
 const TAIL_BYTES: usize = 32;
 
 /// The bodies of one size.
@@ -47,7 +49,8 @@ impl Content {
     /// Returns the body of write number `write` to `object`.
     pub(super) fn payload(&self, object: u64, write: u64) -> Payload {
         let tail = self.tail(object, write);
-        let digest = self.digest.as_ref().map(|digest| digest.clone().chain_update(&tail).finalize().into());
+        let digest =
+            self.digest.as_ref().map(|digest| digest.clone().chain_update(&tail).finalize().into());
         let payload = match self.shared.is_empty() {
             true => Payload::from(tail),
             false => Payload::chunks(vec![self.shared.clone(), tail]),

@@ -1,14 +1,15 @@
 //! Measures the processor time of the server under test and of this process, from /proc.
 //!
-//! Times are in the kernel's ticks of 10 ms and include all threads of the named processes, but not their children.
-//! This is exact enough for a cell of several seconds, but not for a few requests.
+//! Times are in the kernel's ticks of 10 ms and include all threads of the named processes, but not
+//! their children. This is exact enough for a cell of several seconds, but not for a few requests.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::num::ParseIntError;
 use std::str::FromStr;
 
-/// A process of the server with a name for the results. In a cluster the name tells the roles apart.
+/// A process of the server with a name for the results. In a cluster the name tells the roles
+/// apart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ServerPid {
     pub(super) name: String,
@@ -56,7 +57,9 @@ impl Usage {
         let now = Self::read(server);
         let mut server_ms = now.server_ms;
         match (&mut server_ms, &self.server_ms) {
-            (Some(after), Some(before)) => after.iter_mut().for_each(|(name, time)| *time -= before[name]),
+            (Some(after), Some(before)) => {
+                after.iter_mut().for_each(|(name, time)| *time -= before[name])
+            }
             _ => server_ms = None,
         }
         Spent { server_ms, client_ms: now.client_ms - self.client_ms }
@@ -68,7 +71,8 @@ fn milliseconds(process: &str) -> Option<f64> {
     Some(ticks as f64 * 1000.0 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// Returns user and system time. The command, which is the second field, may contain spaces and parentheses.
+/// Returns user and system time. The command, which is the second field, may contain spaces and
+/// parentheses.
 fn ticks(stat: &str) -> Option<u64> {
     let mut fields = stat[stat.rfind(')')? + 1..].split_ascii_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;

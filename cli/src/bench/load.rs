@@ -1,8 +1,8 @@
 //! The threads and connections that generate the load of one cell.
 //!
-//! Every thread runs a single-threaded runtime with its share of the connections, so that a request never wakes another
-//! core of the generator. On a small machine such wake-ups would take time from the server. All threads start together
-//! once their connections are open.
+//! Every thread runs a single-threaded runtime with its share of the connections, so that a request
+//! never wakes another core of the generator. On a small machine such wake-ups would take time from
+//! the server. All threads start together once their connections are open.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Barrier};
@@ -18,7 +18,8 @@ use super::plan::{Cell, Operation};
 use super::stats::{Done, Failure, Stats};
 use super::target::Target;
 
-/// A connection ends its part of the cell after this many failures in a row, to spare a server that is down.
+/// A connection ends its part of the cell after this many failures in a row, to spare a server that
+/// is down.
 const FAILURES_IN_A_ROW_MAX: u32 = 20;
 
 /// Shares of the operations of `mixed`, in percent. The rest is delete.
@@ -100,10 +101,18 @@ impl CellRun {
             by_time: cell.duration.is_some(),
         });
         let threads = threads.min(cell.connections);
-        Self { cell, progress, target: target.clone(), content: Arc::clone(content), threads, stopped }
+        Self {
+            cell,
+            progress,
+            target: target.clone(),
+            content: Arc::clone(content),
+            threads,
+            stopped,
+        }
     }
 
-    /// Runs the cell to its end and blocks until then. Returns statistics for each kind of operation that occurred.
+    /// Runs the cell to its end and blocks until then. Returns statistics for each kind of
+    /// operation that occurred.
     pub(super) fn execute(self) -> anyhow::Result<Vec<Stats>> {
         let barrier = Barrier::new(self.threads + 1);
         let shared = Arc::new(Shared {
@@ -133,9 +142,16 @@ impl CellRun {
         })
     }
 
-    fn thread(&self, thread: usize, shared: &Arc<Shared>, barrier: &Barrier) -> anyhow::Result<Vec<Stats>> {
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().build().context("start a runtime");
+    fn thread(
+        &self,
+        thread: usize,
+        shared: &Arc<Shared>,
+        barrier: &Barrier,
+    ) -> anyhow::Result<Vec<Stats>> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("start a runtime");
         // Connections are dealt out in turn, so that every thread has one.
         let numbers: Vec<usize> = (thread..self.cell.connections).step_by(self.threads).collect();
         let opened = match &runtime {
@@ -179,25 +195,43 @@ impl Worker {
             live = (number as u64..shared.cell.objects).step_by(shared.cell.connections).collect();
         }
         let random = Random::new(Random::new(target.seed() ^ number as u64).next());
-        Self { shared, target, random, number, list_token: None, live, gone: Vec::new(), stats: Vec::new() }
+        Self {
+            shared,
+            target,
+            random,
+            number,
+            list_token: None,
+            live,
+            gone: Vec::new(),
+            stats: Vec::new(),
+        }
     }
 
     async fn run(mut self, start: u64, mut stopped: watch::Receiver<bool>) -> Vec<Stats> {
         let deadline = self.shared.cell.duration.map(|duration| start + duration.as_nanos() as u64);
         let mut failures_in_a_row = 0;
         let mut now = start;
-        while deadline.is_none_or(|deadline| now < deadline) && failures_in_a_row < FAILURES_IN_A_ROW_MAX {
+        while deadline.is_none_or(|deadline| now < deadline)
+            && failures_in_a_row < FAILURES_IN_A_ROW_MAX
+        {
             let ticket = self.shared.tickets.fetch_add(1, Ordering::Relaxed);
             let Some((operation, object)) = self.choose(ticket) else { break };
             let begun = steady_ns();
             let outcome = tokio::select! {
                 biased;
                 outcome = self.perform(operation, object, ticket) => outcome,
-                // An operation that the user cut off is no failure of the server, so it is not counted.
+                // An operation that the user cut off is no failure of the server, so it is not
+                // counted.
                 _ = stopped.wait_for(|stopped| *stopped) => break,
             };
             now = steady_ns();
-            self.count(operation, object, Duration::from_nanos(now - begun), outcome, &mut failures_in_a_row);
+            self.count(
+                operation,
+                object,
+                Duration::from_nanos(now - begun),
+                outcome,
+                &mut failures_in_a_row,
+            );
             if let Some(stats) = self.stats.iter_mut().find(|stats| stats.operation == operation) {
                 stats.elapsed = Duration::from_nanos(now - start);
             }
@@ -216,12 +250,15 @@ impl Worker {
             Operation::Put => Some((Operation::Put, ticket % objects)),
             Operation::Delete => (ticket < objects).then_some((Operation::Delete, ticket)),
             Operation::List => Some((Operation::List, 0)),
-            operation @ (Operation::Get | Operation::Head) => Some((operation, self.random.below(objects))),
+            operation @ (Operation::Get | Operation::Head) => {
+                Some((operation, self.random.below(objects)))
+            }
             Operation::Mixed => Some(self.choose_mixed()),
         }
     }
 
-    /// Chooses only among this worker's own objects, so that no other worker has just deleted what this one reads.
+    /// Chooses only among this worker's own objects, so that no other worker has just deleted what
+    /// this one reads.
     fn choose_mixed(&mut self) -> (Operation, u64) {
         let percent = self.random.below(100);
         if self.live.is_empty() {
@@ -240,7 +277,12 @@ impl Worker {
         }
     }
 
-    async fn perform(&mut self, operation: Operation, object: u64, write: u64) -> Result<Done, Failure> {
+    async fn perform(
+        &mut self,
+        operation: Operation,
+        object: u64,
+        write: u64,
+    ) -> Result<Done, Failure> {
         let content = &self.shared.content;
         match operation {
             Operation::Put => self.target.put(content, object, write).await,
@@ -295,6 +337,10 @@ impl Worker {
             from.swap_remove(at);
             to.push(object);
         }
-        debug_assert!(!self.live.is_empty() || !self.gone.is_empty(), "worker {} has no object", self.number);
+        debug_assert!(
+            !self.live.is_empty() || !self.gone.is_empty(),
+            "worker {} has no object",
+            self.number
+        );
     }
 }

@@ -57,7 +57,8 @@ pub(super) enum Operation {
 
 impl Operation {
     /// All operations, in the order that needs objects to be made least often.
-    const ALL: [Self; 6] = [Self::Put, Self::Get, Self::Head, Self::List, Self::Mixed, Self::Delete];
+    const ALL: [Self; 6] =
+        [Self::Put, Self::Get, Self::Head, Self::List, Self::Mixed, Self::Delete];
 
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -127,8 +128,8 @@ pub(super) fn plan(args: &BenchArgs) -> anyhow::Result<Vec<Cell>> {
                 }
                 if operation == Operation::Mixed && objects < connections as u64 {
                     bail!(
-                        "mixed needs an object of its own for each connection: {connections} of {}, \
-                         but --space or --objects allow {objects}",
+                        "mixed needs an object of its own for each connection: {connections} of \
+                         {}, but --space or --objects allow {objects}",
                         show_size(size)
                     );
                 }
@@ -141,11 +142,15 @@ pub(super) fn plan(args: &BenchArgs) -> anyhow::Result<Vec<Cell>> {
 
 fn operations(args: &BenchArgs) -> anyhow::Result<Vec<Operation>> {
     let all = args.operations.contains(&OperationArg::All);
-    let asked =
-        |operation: &Operation| all || args.operations.iter().any(|arg| arg.measured() == Some(*operation));
+    let asked = |operation: &Operation| {
+        all || args.operations.iter().any(|arg| arg.measured() == Some(*operation))
+    };
     let mut chosen: Vec<Operation> = Operation::ALL.into_iter().filter(asked).collect();
     if args.webdav {
-        ensure!(all || !chosen.contains(&Operation::List), "list is an operation of S3; --webdav has none");
+        ensure!(
+            all || !chosen.contains(&Operation::List),
+            "list is an operation of S3; --webdav has none"
+        );
         chosen.retain(|operation| *operation != Operation::List);
     }
     Ok(chosen)
@@ -186,10 +191,16 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
     ensure!(args.timeout.is_positive(), "--timeout {}: must be more than nothing", args.timeout);
     ensure!(args.requests != Some(0), "--requests 0: nothing to measure");
     if let Some(objects) = args.objects {
-        ensure!((1..=OBJECTS_MAX).contains(&objects), "--objects {objects}: must be from 1 to {OBJECTS_MAX}");
+        ensure!(
+            (1..=OBJECTS_MAX).contains(&objects),
+            "--objects {objects}: must be from 1 to {OBJECTS_MAX}"
+        );
     }
     if let Some(threads) = args.threads {
-        ensure!((1..=THREADS_MAX).contains(&threads), "--threads {threads}: must be from 1 to {THREADS_MAX}");
+        ensure!(
+            (1..=THREADS_MAX).contains(&threads),
+            "--threads {threads}: must be from 1 to {THREADS_MAX}"
+        );
     }
     ensure!(!args.bucket.is_empty(), "--bucket must not be empty");
     super::check_pids(&args.server_pid)
@@ -232,7 +243,8 @@ mod tests {
     #[test]
     fn objects_stay_within_the_space() {
         let cells =
-            plan_of("bench put --sizes 256MiB,4KiB,0 --connections 1 --space 1GiB --requests 5").unwrap();
+            plan_of("bench put --sizes 256MiB,4KiB,0 --connections 1 --space 1GiB --requests 5")
+                .unwrap();
         let objects: Vec<u64> = cells.iter().map(|cell| cell.objects).collect();
         assert_eq!(objects, [4, 5, 5]);
         assert_eq!((cells[0].duration, cells[0].requests), (None, Some(5)));

@@ -88,7 +88,13 @@ impl Report {
     }
 
     /// Adds the results of a cell: their sum, and for a mixed cell also its parts.
-    pub(super) fn add(&mut self, cell: &Cell, results: &[Stats], spent: Option<&Spent>, skipped: bool) {
+    pub(super) fn add(
+        &mut self,
+        cell: &Cell,
+        results: &[Stats],
+        spent: Option<&Spent>,
+        skipped: bool,
+    ) {
         let mut sum = Stats::new(cell.operation);
         results.iter().for_each(|stats| sum.merge(stats));
         let mut row = Row::new(cell, cell.operation, &sum);
@@ -106,7 +112,8 @@ impl Report {
         if cell.operation == Operation::Mixed && !skipped {
             for stats in results {
                 // All parts are divided by the time of the whole cell, so that their rates add up.
-                let mut part = Row::new(cell, stats.operation, stats).over(sum.elapsed.as_secs_f64());
+                let mut part =
+                    Row::new(cell, stats.operation, stats).over(sum.elapsed.as_secs_f64());
                 part.part_of = Some(cell.operation.name());
                 self.cells.push(part);
             }
@@ -140,7 +147,10 @@ impl Report {
             eprintln!("interrupted: the last cell is cut short and later ones are missing");
         }
         if let Some(error) = &self.cleanup_error {
-            eprintln!("not all objects under {}/{} were removed: {error}", self.bucket, self.prefix);
+            eprintln!(
+                "not all objects under {}/{} were removed: {error}",
+                self.bucket, self.prefix
+            );
         }
         Ok(())
     }
@@ -169,7 +179,9 @@ impl Report {
         for row in &self.cells {
             let mut cells = row.cells();
             if with_cpu {
-                cells.push(row.server_cpu_ms_per_operation.map_or("-".into(), |time| format!("{time:.3}")));
+                cells.push(
+                    row.server_cpu_ms_per_operation.map_or("-".into(), |time| format!("{time:.3}")),
+                );
             }
             table.add_row(cells);
         }
@@ -217,7 +229,8 @@ impl Row {
 
     /// Returns the same counts with rates over another time.
     fn over(mut self, seconds: f64) -> Self {
-        let mib = if self.elapsed_s > 0.0 { self.mib_per_s * self.elapsed_s } else { self.mib_per_s };
+        let mib =
+            if self.elapsed_s > 0.0 { self.mib_per_s * self.elapsed_s } else { self.mib_per_s };
         let rate = |count: f64| if seconds > 0.0 { count / seconds } else { 0.0 };
         self.operations_per_s = rate(self.operations as f64);
         self.mib_per_s = rate(mib);
@@ -254,7 +267,14 @@ mod tests {
     use super::*;
 
     fn cell(operation: Operation) -> Cell {
-        Cell { operation, size: 1 << 20, connections: 2, objects: 4, duration: None, requests: None }
+        Cell {
+            operation,
+            size: 1 << 20,
+            connections: 2,
+            objects: 4,
+            duration: None,
+            requests: None,
+        }
     }
 
     fn stats(operation: Operation, count: u64, seconds: u64) -> Stats {

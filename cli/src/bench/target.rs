@@ -1,7 +1,8 @@
-//! The server under test: its bucket, the run's prefix, the measured operations, and the cleaning afterwards.
+//! The server under test: its bucket, the run's prefix, the measured operations, and the cleaning
+//! afterwards.
 //!
-//! In WebDAV mode the same client sends no signatures. The path is still `/bucket/key`, but there are no buckets: the
-//! server makes directories as needed, or the operator has made them.
+//! In WebDAV mode the same client sends no signatures. The path is still `/bucket/key`, but there
+//! are no buckets: the server makes directories as needed, or the operator has made them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,7 +47,8 @@ pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<Settings> {
         args.endpoint.iter().map(|endpoint| endpoint.parse()).collect::<Result<_, _>>()?;
     let mut config = Config::new(endpoints.first().context("--endpoint is empty")?.clone());
     if endpoints.iter().any(Endpoint::is_https) {
-        config.secure = Some(Arc::new(S3Trust::open(&authority(args.ca.clone(), None, None)?, None)?));
+        config.secure =
+            Some(Arc::new(S3Trust::open(&authority(args.ca.clone(), None, None)?, None)?));
     }
     // A retry would hide a failure and lengthen a latency.
     config.attempts = 1;
@@ -58,8 +60,8 @@ pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<Settings> {
     if !args.webdav {
         let (Some(access_key), Some(secret_key)) = (&args.access_key, &args.secret_key) else {
             bail!(
-                "needs --access-key and --secret-key, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY \
-                 (--webdav measures a server without signatures)"
+                "needs --access-key and --secret-key, or AWS_ACCESS_KEY_ID and \
+                 AWS_SECRET_ACCESS_KEY (--webdav measures a server without signatures)"
             );
         };
         let credentials = Credentials::new(access_key, secret_key);
@@ -67,7 +69,9 @@ pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<Settings> {
             Some(token) => credentials.with_session_token(token),
             None => credentials,
         });
-        if let Some(region) = args.region.clone().or_else(|| std::env::var("AWS_DEFAULT_REGION").ok()) {
+        if let Some(region) =
+            args.region.clone().or_else(|| std::env::var("AWS_DEFAULT_REGION").ok())
+        {
             config.region = region;
         }
     }
@@ -89,14 +93,17 @@ impl Target {
         Self { settings: Arc::new(settings), client }
     }
 
-    /// Returns a target for each of the numbered connections. They use the endpoints in turn, each with its own pool.
+    /// Returns a target for each of the numbered connections. They use the endpoints in turn, each
+    /// with its own pool.
     pub(super) async fn open_each(&self, numbers: &[usize]) -> anyhow::Result<Vec<Self>> {
         let endpoints = &self.settings.endpoints;
         let mut pools = Vec::new();
         for (at, endpoint) in endpoints.iter().enumerate() {
-            let connections = numbers.iter().filter(|number| *number % endpoints.len() == at).count();
+            let connections =
+                numbers.iter().filter(|number| *number % endpoints.len() == at).count();
             let endpoint = endpoint.clone();
-            let client = S3Client::new(Config { endpoint, connections, ..self.settings.config.clone() });
+            let client =
+                S3Client::new(Config { endpoint, connections, ..self.settings.config.clone() });
             let pool = Self { settings: Arc::clone(&self.settings), client };
             pool.open(connections).await?;
             pools.push(pool);
@@ -148,22 +155,36 @@ impl Target {
                 other => other.map(drop).with_context(|| format!("remove {bucket}/{prefix}")),
             };
         }
-        // Each first page is removed before the next one is requested, so that no continuation token is needed.
+        // Each first page is removed before the next one is requested, so that no continuation
+        // token is needed.
         let request = ListRequest { prefix: prefix.clone(), ..ListRequest::default() };
         loop {
-            let page =
-                self.client.list_objects_v2(bucket, &request).await.context("list what is to be removed")?;
-            let keys: Vec<_> = page.objects.iter().map(|object| (object.key.as_str(), None)).collect();
+            let page = self
+                .client
+                .list_objects_v2(bucket, &request)
+                .await
+                .context("list what is to be removed")?;
+            let keys: Vec<_> =
+                page.objects.iter().map(|object| (object.key.as_str(), None)).collect();
             if keys.is_empty() {
                 break;
             }
-            let failures = self.client.delete_objects(bucket, &keys).await.context("remove objects")?;
+            let failures =
+                self.client.delete_objects(bucket, &keys).await.context("remove objects")?;
             if let Some(first) = failures.first() {
-                bail!("{} objects could not be removed, first {}: {}", failures.len(), first.key, first.code);
+                bail!(
+                    "{} objects could not be removed, first {}: {}",
+                    failures.len(),
+                    first.key,
+                    first.code
+                );
             }
         }
         if created {
-            self.client.delete_bucket(bucket).await.with_context(|| format!("remove bucket {bucket}"))?;
+            self.client
+                .delete_bucket(bucket)
+                .await
+                .with_context(|| format!("remove bucket {bucket}"))?;
         }
         Ok(())
     }
@@ -172,7 +193,12 @@ impl Target {
         format!("{}{size}/{object:09}", self.settings.prefix)
     }
 
-    pub(super) async fn put(&self, content: &Content, object: u64, write: u64) -> Result<Done, Failure> {
+    pub(super) async fn put(
+        &self,
+        content: &Content,
+        object: u64,
+        write: u64,
+    ) -> Result<Done, Failure> {
         let key = self.key(content.size(), object);
         let payload = content.payload(object, write);
         self.client.put_object(&self.settings.bucket, &key, payload).await.map_err(failure)?;
@@ -181,7 +207,8 @@ impl Target {
 
     pub(super) async fn get(&self, content: &Arc<Content>, object: u64) -> Result<Done, Failure> {
         let key = self.key(content.size(), object);
-        let mut response = self.client.get_object(&self.settings.bucket, &key).await.map_err(failure)?;
+        let mut response =
+            self.client.get_object(&self.settings.bucket, &key).await.map_err(failure)?;
         let bytes = if self.settings.verify {
             let mut check = Check::new(Arc::clone(content), object);
             let mut bytes = 0;
@@ -211,9 +238,10 @@ impl Target {
         let head = self.client.head_object(&self.settings.bucket, &key).await.map_err(failure)?;
         match head.length() {
             Some(length) if length == content.size() => Ok(Done::default()),
-            other => {
-                Err(Failure { kind: "wrong length".into(), message: format!("{key}: length {other:?}") })
-            }
+            other => Err(Failure {
+                kind: "wrong length".into(),
+                message: format!("{key}: length {other:?}"),
+            }),
         }
     }
 
@@ -224,14 +252,19 @@ impl Target {
     }
 
     /// Lists one page. `token` moves on, and returns to the beginning after the last page.
-    pub(super) async fn list(&self, size: u64, token: &mut Option<String>) -> Result<Done, Failure> {
+    pub(super) async fn list(
+        &self,
+        size: u64,
+        token: &mut Option<String>,
+    ) -> Result<Done, Failure> {
         let request = ListRequest {
             prefix: format!("{}{size}/", self.settings.prefix),
             max_keys: Some(LIST_KEYS),
             continuation_token: token.take(),
             ..ListRequest::default()
         };
-        let page = self.client.list_objects_v2(&self.settings.bucket, &request).await.map_err(failure)?;
+        let page =
+            self.client.list_objects_v2(&self.settings.bucket, &request).await.map_err(failure)?;
         if page.objects.is_empty() {
             return Err(Failure {
                 kind: "empty page".into(),

@@ -26,10 +26,19 @@ const SYNC_SLOW: Duration = Duration::from_millis(25);
 /// Days before a certificate expires from which on it is a warning.
 const EXPIRY_DAYS: i64 = 21;
 
-/// File systems that lose data or stop without the machine, by their number in `statfs`: what is wrong, and the remedy.
+/// File systems that lose data or stop without the machine, by their number in `statfs`: what is
+/// wrong, and the remedy.
 const FILE_SYSTEMS: &[(i64, &str, &str)] = &[
-    (0x0102_1994, "is in memory, so a restart of the machine loses all data", "name a directory on a disk"),
-    (0x8584_58f6, "is in memory, so a restart of the machine loses all data", "name a directory on a disk"),
+    (
+        0x0102_1994,
+        "is in memory, so a restart of the machine loses all data",
+        "name a directory on a disk",
+    ),
+    (
+        0x8584_58f6,
+        "is in memory, so a restart of the machine loses all data",
+        "name a directory on a disk",
+    ),
     (
         0x794c_7630,
         "is part of a container's own files, which are deleted with the container",
@@ -46,8 +55,13 @@ const FILE_SYSTEMS: &[(i64, &str, &str)] = &[
 pub(super) fn files(config: &Config) -> Finding {
     const ABOUT: &str = "files";
     match config.check_files() {
-        Ok(()) => Finding::ok(ABOUT, "those that the configuration names are there, and secrets are private"),
-        Err(error) => Finding::problem(ABOUT, format!("{error:#}"), "correct the path or the permissions"),
+        Ok(()) => Finding::ok(
+            ABOUT,
+            "those that the configuration names are there, and secrets are private",
+        ),
+        Err(error) => {
+            Finding::problem(ABOUT, format!("{error:#}"), "correct the path or the permissions")
+        }
     }
 }
 
@@ -66,14 +80,16 @@ pub(super) fn open_files(config: &Config) -> Finding {
                 wanted / 2
             ),
             format!(
-                "set LimitNOFILE={wanted} in the service's unit, or \"ulimit -Hn {wanted}\" as root before the start"
+                "set LimitNOFILE={wanted} in the service's unit, or \"ulimit -Hn {wanted}\" as \
+                 root before the start"
             ),
         ),
         false => Finding::ok(ABOUT, format!("a process may open {limit}")),
     }
 }
 
-/// Checks that the data directories can be written, are on real disks with room, and how long a sync takes.
+/// Checks that the data directories can be written, are on real disks with room, and how long a
+/// sync takes.
 pub(super) fn disks(config: &Config) -> Vec<Finding> {
     let mut dirs: Vec<(&str, PathBuf)> = Vec::new();
     dirs.extend(config.has_role(Role::Om).then(|| ("om.dir", config.om_dir())));
@@ -87,7 +103,8 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
     for (key, dir) in dirs {
         let about = format!("disk of {key}");
         // The server makes directories that do not exist.
-        let present = dir.ancestors().find(|dir| dir.exists()).map(PathBuf::from).unwrap_or_default();
+        let present =
+            dir.ancestors().find(|dir| dir.exists()).map(PathBuf::from).unwrap_or_default();
         let present = if present.as_os_str().is_empty() { PathBuf::from(".") } else { present };
         let device = present.metadata().map(|found| found.dev()).unwrap_or_default();
         if let Some(former) = measured.insert(device, key) {
@@ -104,7 +121,9 @@ pub(super) fn disks(config: &Config) -> Vec<Finding> {
             continue;
         }
         match sync_times(&present) {
-            Ok(times) => findings.extend(disk(&about, &present, times, config.admin.disk_full_percent)),
+            Ok(times) => {
+                findings.extend(disk(&about, &present, times, config.admin.disk_full_percent))
+            }
             Err(error) => findings.push(unwritable(&about, &present, &error)),
         }
     }
@@ -145,17 +164,20 @@ fn disk(about: &str, dir: &Path, times: Vec<Duration>, full_percent: u64) -> Vec
     let shown = dir.display();
     let ms = |time: Option<&Duration>| time.copied().unwrap_or_default().as_secs_f64() * 1000.0;
     let (usual, slowest) = (times.get(times.len() / 2), times.last());
-    let found = format!("{shown}: a sync takes {:.1} ms, the slowest {:.1} ms", ms(usual), ms(slowest));
+    let found =
+        format!("{shown}: a sync takes {:.1} ms, the slowest {:.1} ms", ms(usual), ms(slowest));
     findings.push(match usual.is_some_and(|usual| *usual > SYNC_SLOW) {
         true => Finding::warning(
             about,
             format!("{found}, and every write waits for one"),
-            "use an SSD, or a disk whose cache survives a power failure; at least for om.dir and scm.dir",
+            "use an SSD, or a disk whose cache survives a power failure; at least for om.dir and \
+             scm.dir",
         ),
         false => Finding::ok(about, found),
     });
     if let Ok(found) = statfs(dir)
-        && let Some((_, what, remedy)) = FILE_SYSTEMS.iter().find(|(kind, ..)| *kind == found.f_type)
+        && let Some((_, what, remedy)) =
+            FILE_SYSTEMS.iter().find(|(kind, ..)| *kind == found.f_type)
     {
         findings.push(Finding::warning(about, format!("{shown} {what}"), *remedy));
     }
@@ -193,7 +215,8 @@ pub(super) fn ports(config: &Config) -> Vec<Finding> {
                 io::ErrorKind::PermissionDenied => (
                     format!("this user may not take port {port}"),
                     format!(
-                        "set {key} to a port above 1023, or AmbientCapabilities=CAP_NET_BIND_SERVICE in the unit"
+                        "set {key} to a port above 1023, or \
+                         AmbientCapabilities=CAP_NET_BIND_SERVICE in the unit"
                     ),
                 ),
                 _ => (format!("cannot listen on {address}: {error}"), format!("set {key}")),
@@ -212,31 +235,36 @@ pub(super) fn certificates(config: &Config) -> Vec<Finding> {
         ("admin.certificate", &config.admin.certificate, &config.admin.key, None),
         ("internal.certificate", &internal.certificate, &internal.key, internal.ca.clone()),
     ];
-    let check = |(about, certificate, key, authority): (&str, &Option<PathBuf>, &Option<PathBuf>, _)| {
-        let (certificate, key) = (certificate.clone()?, key.clone()?);
-        let shown = certificate.display().to_string();
-        if let Err(error) = Tls::open(TlsFiles { certificate: certificate.clone(), key, authority }) {
-            let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-            return Some(Finding::problem(
-                about,
-                format!("{error}{cause}"),
-                "name a certificate and its own key, both as PEM",
-            ));
-        }
-        let now_s = i64::try_from(wire::clock::now_ms() / 1000).unwrap_or(i64::MAX);
-        let remedy = "get a new one and replace the files; a running server takes them within seconds";
-        Some(match expiry_s(&certificate).map(|expiry_s| expiry_s - now_s) {
-            None => Finding::problem(about, format!("{shown} has no end of validity"), remedy),
-            Some(..=0) => Finding::problem(about, format!("{shown} has expired"), remedy),
-            Some(left_s) => {
-                let found = format!("{shown} expires in {}", span(left_s.unsigned_abs() * 1000));
-                match left_s < EXPIRY_DAYS * 24 * 3600 {
-                    true => Finding::warning(about, found, remedy),
-                    false => Finding::ok(about, found),
-                }
+    let check =
+        |(about, certificate, key, authority): (&str, &Option<PathBuf>, &Option<PathBuf>, _)| {
+            let (certificate, key) = (certificate.clone()?, key.clone()?);
+            let shown = certificate.display().to_string();
+            if let Err(error) =
+                Tls::open(TlsFiles { certificate: certificate.clone(), key, authority })
+            {
+                let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+                return Some(Finding::problem(
+                    about,
+                    format!("{error}{cause}"),
+                    "name a certificate and its own key, both as PEM",
+                ));
             }
-        })
-    };
+            let now_s = i64::try_from(wire::clock::now_ms() / 1000).unwrap_or(i64::MAX);
+            let remedy =
+                "get a new one and replace the files; a running server takes them within seconds";
+            Some(match expiry_s(&certificate).map(|expiry_s| expiry_s - now_s) {
+                None => Finding::problem(about, format!("{shown} has no end of validity"), remedy),
+                Some(..=0) => Finding::problem(about, format!("{shown} has expired"), remedy),
+                Some(left_s) => {
+                    let found =
+                        format!("{shown} expires in {}", span(left_s.unsigned_abs() * 1000));
+                    match left_s < EXPIRY_DAYS * 24 * 3600 {
+                        true => Finding::warning(about, found, remedy),
+                        false => Finding::ok(about, found),
+                    }
+                }
+            })
+        };
     files.into_iter().filter_map(check).collect()
 }
 

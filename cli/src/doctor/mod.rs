@@ -1,9 +1,11 @@
-//! `ferrozone doctor`: looks for what makes a node slow, unreachable or unsafe, and says what to do about it.
+//! `ferrozone doctor`: looks for what makes a node slow, unreachable or unsafe, and says what to do
+//! about it.
 //!
-//! It works with and without a running server. It changes nothing, except that it writes a small file into each data
-//! directory for a moment, to see how long a sync takes.
+//! It works with and without a running server. It changes nothing, except that it writes a small
+//! file into each data directory for a moment, to see how long a sync takes.
 //!
-//! Code map: `machine` (disks, open files, ports, certificates), `network` (other nodes, their clocks, the public URL).
+//! Code map: `machine` (disks, open files, ports, certificates), `network` (other nodes, their
+//! clocks, the public URL).
 //!
 //! Not here: the state of the cluster and its data (`ferrozone admin status`).
 
@@ -59,7 +61,12 @@ struct Finding {
 
 impl Finding {
     fn ok(about: &str, found: impl Into<String>) -> Self {
-        Self { verdict: Verdict::Ok, about: about.to_owned(), found: found.into(), remedy: String::new() }
+        Self {
+            verdict: Verdict::Ok,
+            about: about.to_owned(),
+            found: found.into(),
+            remedy: String::new(),
+        }
     }
 
     fn warning(about: &str, found: impl Into<String>, remedy: impl Into<String>) -> Self {

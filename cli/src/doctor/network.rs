@@ -1,4 +1,5 @@
-//! Checks of what lies between machines: the meta nodes and their clocks, and S3 as clients reach it.
+//! Checks of what lies between machines: the meta nodes and their clocks, and S3 as clients reach
+//! it.
 
 use std::error::Error;
 use std::io;
@@ -25,7 +26,8 @@ use crate::topology::MetaNode;
 
 /// How long another node may take to answer.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Difference between two clocks that is a problem, in seconds. The header with the time has whole seconds.
+/// Difference between two clocks that is a problem, in seconds. The header with the time has whole
+/// seconds.
 const CLOCK_SKEW_S: i64 = 3;
 /// A key that some proxies change: repeated slashes, dots, and characters that have two encodings.
 const ODD_KEY: &str = "a//b/../c d+e%2Ff~(g)";
@@ -61,7 +63,9 @@ async fn peer(config: &Config, node: &MetaNode) -> Finding {
                 io::ErrorKind::ConnectionRefused => {
                     "start the node, and compare the port with its internal.address"
                 }
-                io::ErrorKind::TimedOut => "start the machine, and let its firewall accept this port",
+                io::ErrorKind::TimedOut => {
+                    "start the machine, and let its firewall accept this port"
+                }
                 io::ErrorKind::InvalidData => {
                     "compare internal.ca, internal.certificate and the clocks of both nodes"
                 }
@@ -83,23 +87,32 @@ async fn time_of(config: &Config, node: &MetaNode) -> io::Result<Option<i64>> {
                 key: key.clone(),
                 authority: internal.ca.clone(),
             };
-            let tls = Tls::open(files).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            let tls = Tls::open(files)
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
             tls.connect(node.address.host(), stream).await?
         }
         _ => Stream::Plain(stream),
     };
-    let (mut sender, connection) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+    let (mut sender, connection) =
+        handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
     let driven = tokio::spawn(connection);
-    let request = http::Request::get("/").header(HOST, node.address.as_str()).body(Empty::<Bytes>::new());
+    let request =
+        http::Request::get("/").header(HOST, node.address.as_str()).body(Empty::<Bytes>::new());
     let answer = sender.send_request(request.map_err(io::Error::other)?).await;
     driven.abort();
     let answer = answer.map_err(io::Error::other)?;
     let time = answer.headers().get(DATE).and_then(|time| time.to_str().ok());
-    Ok(time.and_then(|time| jiff::fmt::rfc2822::parse(time).ok()).map(|time| time.timestamp().as_second()))
+    Ok(time
+        .and_then(|time| jiff::fmt::rfc2822::parse(time).ok())
+        .map(|time| time.timestamp().as_second()))
 }
 
 /// Sends signed requests to S3 in the way of clients.
-pub(super) async fn s3(config: &Config, public_url: Option<&str>, ca: Option<PathBuf>) -> Vec<Finding> {
+pub(super) async fn s3(
+    config: &Config,
+    public_url: Option<&str>,
+    ca: Option<PathBuf>,
+) -> Vec<Finding> {
     const ABOUT: &str = "S3";
     let endpoints: Option<Endpoints> = read_json(&Endpoints::file(&config.data_dir)).ok().flatten();
     let url = public_url
@@ -114,7 +127,11 @@ pub(super) async fn s3(config: &Config, public_url: Option<&str>, ca: Option<Pat
     match client {
         Ok(client) => vec![signed_requests(ABOUT, url, &client).await],
         Err(error) => {
-            vec![Finding::problem(ABOUT, format!("{error:#}"), "start the server once, or name its URL")]
+            vec![Finding::problem(
+                ABOUT,
+                format!("{error:#}"),
+                "start the server once, or name its URL",
+            )]
         }
     }
 }
@@ -125,20 +142,32 @@ async fn signed_requests(about: &str, url: &str, client: &S3Client) -> Finding {
     }
     // No bucket has this name, so the right answer is an error, and nothing is read.
     let bucket = format!("ferrozone-doctor-{:016x}", wire::random::u64());
-    match client.get_object(&bucket, ODD_KEY).await.err().as_ref().map(s3_client::Error::kind).as_deref() {
+    match client
+        .get_object(&bucket, ODD_KEY)
+        .await
+        .err()
+        .as_ref()
+        .map(s3_client::Error::kind)
+        .as_deref()
+    {
         Some("NoSuchBucket") => {
             Finding::ok(about, format!("signed requests through {url} arrive as they were sent"))
         }
         Some("SignatureDoesNotMatch") => Finding::problem(
             about,
             format!(
-                "something on the way to {url} rewrites paths, so keys with unusual characters are refused"
+                "something on the way to {url} rewrites paths, so keys with unusual characters \
+                 are refused"
             ),
-            "let the proxy pass paths on unchanged; in nginx: \"merge_slashes off\", and \"proxy_pass\" without a path",
+            "let the proxy pass paths on unchanged; in nginx: \"merge_slashes off\", and \
+             \"proxy_pass\" without a path",
         ),
         other => Finding::warning(
             about,
-            format!("{url} answers a request for an absent bucket with {}", other.unwrap_or("an object")),
+            format!(
+                "{url} answers a request for an absent bucket with {}",
+                other.unwrap_or("an object")
+            ),
             "look whether a proxy replaces the server's answers",
         ),
     }
@@ -147,19 +176,22 @@ async fn signed_requests(about: &str, url: &str, client: &S3Client) -> Finding {
 fn refused(about: &str, url: &str, error: &s3_client::Error) -> Finding {
     let (found, remedy) = match error.kind().as_str() {
         "SignatureDoesNotMatch" => (
-            format!("something on the way to {url} changes requests, so their signatures are refused"),
+            format!(
+                "something on the way to {url} changes requests, so their signatures are refused"
+            ),
             "let the proxy pass the Host header on; in nginx: \"proxy_set_header Host $http_host\"",
         ),
         "RequestTimeTooSkewed" => {
             (format!("the clocks of this machine and of {url} differ by minutes"), CLOCKS)
         }
-        "InvalidAccessKeyId" => {
-            (format!("{url} does not know the root user's key"), "look whether the URL leads to this server")
-        }
+        "InvalidAccessKeyId" => (
+            format!("{url} does not know the root user's key"),
+            "look whether the URL leads to this server",
+        ),
         _ => {
             let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-            let remedy =
-                "start the server; then look at the URL, the name in its certificate and the firewall";
+            let remedy = "start the server; then look at the URL, the name in its certificate \
+                          and the firewall";
             (format!("{url} does not answer as S3 does: {error}{cause}"), remedy)
         }
     };

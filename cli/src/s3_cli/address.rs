@@ -1,4 +1,5 @@
-//! Parses addresses on the command line: `s3://bucket/key`, paths of files, and `-` for standard input or output.
+//! Parses addresses on the command line: `s3://bucket/key`, paths of files, and `-` for standard
+//! input or output.
 //!
 //! Invariant: a key becomes a path below the folder that it is downloaded to, or an error.
 
@@ -105,7 +106,9 @@ mod tests {
 
     #[test]
     fn addresses_are_told_apart() {
-        for (text, bucket, key) in [("s3://b", "b", ""), ("s3://b/", "b", ""), ("s3://b//a/", "b", "/a/")] {
+        for (text, bucket, key) in
+            [("s3://b", "b", ""), ("s3://b/", "b", ""), ("s3://b//a/", "b", "/a/")]
+        {
             assert_eq!(text.parse(), Ok(Address::S3(S3Address::new(bucket, key))), "{text}");
         }
         assert_eq!("-".parse(), Ok(Address::Standard));

@@ -1,6 +1,7 @@
 //! Compares two places name by name: files below a folder, or objects below a prefix.
 //!
-//! Both listings have the order of keys, so one pass is enough, and memory does not grow with the number of names.
+//! Both listings have the order of keys, so one pass is enough, and memory does not grow with the
+//! number of names.
 
 use std::cmp::Ordering;
 use std::fs::Metadata;
@@ -99,8 +100,9 @@ impl<'a> Pairs<'a> {
         Self { source: Side::new(source), target: Side::new(target), link: None, is_over: false }
     }
 
-    /// Returns the next pair. After an error, more pairs follow only if a file or folder could not be looked at. If a
-    /// listing broke off, the pairs end, because names that it did not reach would seem to be missing.
+    /// Returns the next pair. After an error, more pairs follow only if a file or folder could not
+    /// be looked at. If a listing broke off, the pairs end, because names that it did not reach
+    /// would seem to be missing.
     pub(super) async fn next(&mut self) -> Option<anyhow::Result<Pair>> {
         while !self.is_over {
             let order = match (self.source.peek().await, self.target.peek().await) {
@@ -119,18 +121,24 @@ impl<'a> Pairs<'a> {
                 continue;
             }
             match (source, target) {
-                (Some(Listed::Unreadable(_, error)), _) | (_, Some(Listed::Unreadable(_, error))) => {
+                (Some(Listed::Unreadable(_, error)), _)
+                | (_, Some(Listed::Unreadable(_, error))) => {
                     return Some(Err(error));
                 }
-                (Some(Listed::Link(name)), _) | (_, Some(Listed::Link(name))) => self.link = Some(name),
-                (source, target) => return Some(Ok(Pair { source: item(source), target: item(target) })),
+                (Some(Listed::Link(name)), _) | (_, Some(Listed::Link(name))) => {
+                    self.link = Some(name)
+                }
+                (source, target) => {
+                    return Some(Ok(Pair { source: item(source), target: item(target) }));
+                }
             }
         }
         None
     }
 }
 
-/// Says which side comes first. What cannot be looked at does, before anything in it is taken for missing.
+/// Says which side comes first. What cannot be looked at does, before anything in it is taken for
+/// missing.
 fn order(source: Option<&Listed>, target: Option<&Listed>) -> Ordering {
     match (source, target) {
         (Some(Listed::Unreadable(..)), _) => Ordering::Less,
@@ -162,9 +170,9 @@ pub(super) fn files(folder: &Path) -> anyhow::Result<Listing<'static>> {
     Ok(stream::iter(listed).boxed())
 }
 
-/// Lists the objects whose keys begin with the address. Without `with_folders`, keys that end with a slash are skipped:
-/// they stand for folders, and cannot be files. In a source they are listed if they have content, which must not be lost
-/// silently.
+/// Lists the objects whose keys begin with the address. Without `with_folders`, keys that end with
+/// a slash are skipped: they stand for folders, and cannot be files. In a source they are listed if
+/// they have content, which must not be lost silently.
 pub(super) fn keys<'a>(
     client: &'a S3Client,
     place: &'a S3Address,
@@ -179,16 +187,20 @@ pub(super) fn keys<'a>(
     });
     let is_wanted = move |listed: &anyhow::Result<Listed>| match listed {
         Ok(Listed::Item(item)) if is_source && item.size() > 0 => true,
-        Ok(Listed::Item(item)) => !item.name.is_empty() && (with_folders || !item.name.ends_with('/')),
+        Ok(Listed::Item(item)) => {
+            !item.name.is_empty() && (with_folders || !item.name.ends_with('/'))
+        }
         _ => true,
     };
     listed.filter(move |listed| std::future::ready(is_wanted(listed))).boxed()
 }
 
-/// Returns whether a file and an object of the same length have the same content, as far as their times tell.
+/// Returns whether a file and an object of the same length have the same content, as far as their
+/// times tell.
 pub(super) fn times_agree(file: &Metadata, object: &ObjectEntry, is_upload: bool) -> bool {
     let Some(stored_s) = stored_s(object) else { return false };
-    let modified = i32::try_from(file.mtime_nsec()).ok().and_then(|ns| Timestamp::new(file.mtime(), ns).ok());
+    let modified =
+        i32::try_from(file.mtime_nsec()).ok().and_then(|ns| Timestamp::new(file.mtime(), ns).ok());
     let is_fetched = modified.is_some() && modified == time_of(stored_s, &object.etag);
     // A file that replaced another one can have an old `mtime`, but its `ctime` is new.
     // A date in the future is from a wrong clock and proves nothing.
@@ -244,7 +256,10 @@ mod tests {
 
     #[tokio::test]
     async fn names_meet() {
-        assert_eq!(pairs(&["a", "c", "d"], &["b", "c", "e"]).await, ["a -", "- b", "c c", "d -", "- e"]);
+        assert_eq!(
+            pairs(&["a", "c", "d"], &["b", "c", "e"]).await,
+            ["a -", "- b", "c c", "d -", "- e"]
+        );
         assert_eq!(pairs(&[], &["a"]).await, ["- a"]);
     }
 

@@ -1,5 +1,5 @@
-//! `ferrozone cp` and `ferrozone mv`: which files become which objects, which objects become which files, and which objects
-//! become which others.
+//! `ferrozone cp` and `ferrozone mv`: which files become which objects, which objects become which
+//! files, and which objects become which others.
 
 use std::cell::Cell;
 use std::os::fd::AsFd;
@@ -44,7 +44,8 @@ pub(crate) struct CpArgs {
     /// File, folder, s3://BUCKET/KEY, or - for standard input.
     #[arg(value_parser = parse_address)]
     source: Address,
-    /// File, folder, s3://BUCKET/KEY, or - for standard output. Files and objects that exist are replaced.
+    /// File, folder, s3://BUCKET/KEY, or - for standard output. Files and objects that exist are
+    /// replaced.
     #[arg(value_parser = parse_address)]
     target: Address,
     /// Copy everything below a folder.
@@ -88,7 +89,8 @@ pub(super) async fn cp(mut args: CpArgs) -> anyhow::Result<ExitCode> {
         match (&args.source, &args.target) {
             (Address::Standard, Address::S3(to)) => {
                 to.object()?;
-                let input = std::io::stdin().as_fd().try_clone_to_owned().context("open standard input")?;
+                let input =
+                    std::io::stdin().as_fd().try_clone_to_owned().context("open standard input")?;
                 transfers.upload_stream(tokio::fs::File::from_std(input.into()), to).await?;
                 return Ok(ExitCode::SUCCESS);
             }
@@ -97,13 +99,16 @@ pub(super) async fn cp(mut args: CpArgs) -> anyhow::Result<ExitCode> {
                 fetch(&transfers.client, from, write_out).await?;
                 return Ok(ExitCode::SUCCESS);
             }
-            (Address::S3(from), _) if args.recursive && is_missing(&transfers.client, from).await? => {
+            (Address::S3(from), _)
+                if args.recursive && is_missing(&transfers.client, from).await? =>
+            {
                 bail!("there is no folder {from}; a single object is copied without --recursive");
             }
             _ => {}
         }
         let steps = plan(&transfers.client, &args.source, &args.target, args.recursive)?;
-        let failed = each(steps, &transfers.bar, async |step: Step| step.copy(transfers).await).await?;
+        let failed =
+            each(steps, &transfers.bar, async |step: Step| step.copy(transfers).await).await?;
         Ok(outcome(failed, "copied"))
     })
     .await
@@ -134,7 +139,8 @@ pub(super) async fn mv(mut args: MvArgs) -> anyhow::Result<ExitCode> {
     .await
 }
 
-/// Makes an address name only a folder. Otherwise `photos` would also name `photos-2025/`, and two objects could become one.
+/// Makes an address name only a folder. Otherwise `photos` would also name `photos-2025/`, and two
+/// objects could become one.
 fn make_folder(address: &mut Address) {
     if let Address::S3(place) = address {
         place.key = folder_of(place);
@@ -163,10 +169,15 @@ fn plan<'a>(
 ) -> anyhow::Result<BoxStream<'a, Planned>> {
     Ok(match (source, target) {
         (Address::Path(file), Address::S3(to)) => uploads(file, to, is_recursive)?,
-        (Address::S3(from), Address::Path(folder)) if is_recursive => below(client, from, |from_key| {
-            let file = path_below(folder, relative(&from_key.key, &from.key));
-            Ok(Step::Download { file: file.with_context(|| format!("fetch {from_key}"))?, from: from_key })
-        }),
+        (Address::S3(from), Address::Path(folder)) if is_recursive => {
+            below(client, from, |from_key| {
+                let file = path_below(folder, relative(&from_key.key, &from.key));
+                Ok(Step::Download {
+                    file: file.with_context(|| format!("fetch {from_key}"))?,
+                    from: from_key,
+                })
+            })
+        }
         (Address::S3(from), Address::Path(file)) => {
             from.object()?;
             let file = match file.is_dir() || file.as_os_str().as_encoded_bytes().ends_with(b"/") {
@@ -178,14 +189,18 @@ fn plan<'a>(
         (Address::S3(from), Address::S3(to)) if is_recursive => {
             let folder = folder_of(to);
             if from.bucket == to.bucket && folder.starts_with(&from.key) {
-                bail!("{to} lies within {from}, so the copies would be copied again: name another place");
+                bail!(
+                    "{to} lies within {from}, so the copies would be copied again: name another \
+                     place"
+                );
             }
             below(client, from, move |from_key| {
                 let key = format!("{folder}{}", relative(&from_key.key, &from.key));
                 let to = S3Address::new(&to.bucket, &key);
                 if to.bucket == from.bucket && key.starts_with(&from.key) {
                     bail!(
-                        "{from_key} would become {to}, and could replace an object of the source: name another place"
+                        "{from_key} would become {to}, and could replace an object of the \
+                         source: name another place"
                     );
                 }
                 Ok(Step::Within { to, from: from_key })
@@ -209,11 +224,21 @@ fn plan<'a>(
 }
 
 /// Returns the uploads of a file, or of everything below a folder.
-fn uploads(source: &Path, to: &S3Address, recursive: bool) -> anyhow::Result<BoxStream<'static, Planned>> {
-    let found = std::fs::metadata(source).with_context(|| format!("look at {}", source.display()))?;
+fn uploads(
+    source: &Path,
+    to: &S3Address,
+    recursive: bool,
+) -> anyhow::Result<BoxStream<'static, Planned>> {
+    let found =
+        std::fs::metadata(source).with_context(|| format!("look at {}", source.display()))?;
     if !found.is_dir() {
-        let name = source.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        return Ok(stream::iter([Ok(Step::Upload { file: source.to_owned(), to: named(to, &name) })]).boxed());
+        let name =
+            source.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+        return Ok(stream::iter([Ok(Step::Upload {
+            file: source.to_owned(),
+            to: named(to, &name),
+        })])
+        .boxed());
     }
     if !recursive {
         bail!("{} is a folder: copy what is in it by --recursive", source.display());
@@ -240,9 +265,13 @@ pub(super) fn objects<'a>(
     let next = move |pages: Option<ListPages<'a>>| async move {
         let mut pages = pages?;
         match pages.next().await {
-            Ok(Some(page)) => Some((page.objects.into_iter().map(Ok).collect::<Vec<_>>(), Some(pages))),
+            Ok(Some(page)) => {
+                Some((page.objects.into_iter().map(Ok).collect::<Vec<_>>(), Some(pages)))
+            }
             Ok(None) => None,
-            Err(error) => Some((vec![Err(anyhow::Error::new(error).context(format!("list {from}")))], None)),
+            Err(error) => {
+                Some((vec![Err(anyhow::Error::new(error).context(format!("list {from}")))], None))
+            }
         }
     };
     let pages = stream::unfold(Some(client.list_pages(&from.bucket, request)), next);
@@ -261,7 +290,8 @@ fn below<'a>(
         .boxed()
 }
 
-/// Returns the target for an object of that name: inside `to` if that is a folder, else `to` itself.
+/// Returns the target for an object of that name: inside `to` if that is a folder, else `to`
+/// itself.
 fn named(to: &S3Address, name: &str) -> S3Address {
     match to.is_folder() {
         true => S3Address::new(&to.bucket, &format!("{}{name}", to.key)),
@@ -274,7 +304,8 @@ pub(super) fn folder_of(to: &S3Address) -> String {
     if to.is_folder() { to.key.clone() } else { format!("{}/", to.key) }
 }
 
-/// Returns whether an object only stands for a folder. One with content must not be skipped silently.
+/// Returns whether an object only stands for a folder. One with content must not be skipped
+/// silently.
 fn is_folder_marker(object: &ObjectEntry) -> bool {
     object.key.ends_with('/') && object.size_bytes == 0
 }
@@ -294,7 +325,9 @@ mod tests {
 
     #[test]
     fn names_are_relative_to_what_was_named() {
-        for (key, prefix, name) in [("a/b/c", "", "a/b/c"), ("a/b/c", "a/b/", "c"), ("/a", "", "/a")] {
+        for (key, prefix, name) in
+            [("a/b/c", "", "a/b/c"), ("a/b/c", "a/b/", "c"), ("/a", "", "/a")]
+        {
             assert_eq!(relative(key, prefix), name, "{key} {prefix}");
         }
     }
@@ -317,7 +350,8 @@ mod tests {
         }
         std::os::unix::fs::symlink(dir.path(), dir.path().join("x/circle")).unwrap();
         let to = "s3://bucket/p".parse().unwrap();
-        let copies: Vec<_> = uploads(dir.path(), &to, true).unwrap().map(Result::unwrap).collect().await;
+        let copies: Vec<_> =
+            uploads(dir.path(), &to, true).unwrap().map(Result::unwrap).collect().await;
         let keys: Vec<_> = copies
             .iter()
             .map(|copy| match copy {

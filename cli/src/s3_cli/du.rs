@@ -1,7 +1,8 @@
-//! `ferrozone du`: says how much the objects in buckets and folders take, and how much their older versions do.
+//! `ferrozone du`: says how much the objects in buckets and folders take, and how much their older
+//! versions do.
 //!
-//! The listing is in the order of keys, so a folder is complete, and its line is printed, when the first key after it
-//! comes. Memory does not grow with the number of keys or folders.
+//! The listing is in the order of keys, so a folder is complete, and its line is printed, when the
+//! first key after it comes. Memory does not grow with the number of keys or folders.
 
 use std::process::ExitCode;
 
@@ -90,7 +91,8 @@ impl Usage {
 /// Sums of the folders that contain the current key.
 struct Folders {
     depth: usize,
-    /// The prefixes of the folders, each within the one before, and their sums. The first is the whole.
+    /// The prefixes of the folders, each within the one before, and their sums. The first is the
+    /// whole.
     open: Vec<(String, Usage)>,
 }
 
@@ -99,7 +101,8 @@ impl Folders {
         Self { depth, open: vec![(prefix.to_owned(), Usage::default())] }
     }
 
-    /// Adds a key, which must come after all earlier ones. Passes the folders that end before it to `complete`.
+    /// Adds a key, which must come after all earlier ones. Passes the folders that end before it to
+    /// `complete`.
     fn add(
         &mut self,
         key: &str,
@@ -140,7 +143,8 @@ pub(super) async fn run(args: DuArgs) -> anyhow::Result<ExitCode> {
         show(place, &whole)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let buckets = client.list_buckets().await?.into_iter().map(|bucket| S3Address::new(&bucket.name, ""));
+    let buckets =
+        client.list_buckets().await?.into_iter().map(|bucket| S3Address::new(&bucket.name, ""));
     let mut usages = stream::iter(buckets)
         .map(async |bucket| {
             let usage = measure(&client, &bucket, 0, args.versions, &bar, show).await;
@@ -173,7 +177,8 @@ async fn measure(
     show: impl Fn(&S3Address, &Usage) -> anyhow::Result<()>,
 ) -> anyhow::Result<Usage> {
     let mut folders = Folders::new(&place.key, depth);
-    let complete = |folder: &str, usage: &Usage| show(&S3Address::new(&place.bucket, folder), usage);
+    let complete =
+        |folder: &str, usage: &Usage| show(&S3Address::new(&place.bucket, folder), usage);
     if with_versions {
         let mut pages = client.version_pages(&place.bucket, &place.key);
         while let Some(page) = pages.next().await? {
@@ -218,9 +223,19 @@ fn line(place: &S3Address, usage: &Usage, is_json: bool) -> anyhow::Result<Strin
         return Ok(serde_json::to_string(&line)? + "\n");
     }
     let older = usage.older.map(|older| {
-        format!("  {:>10}  {:>9}  {:>9}", size(older.older_size), older.older_versions, older.delete_markers)
+        format!(
+            "  {:>10}  {:>9}  {:>9}",
+            size(older.older_size),
+            older.older_versions,
+            older.delete_markers
+        )
     });
-    Ok(format!("{:>10}  {:>9}{}  {place}\n", size(usage.size), usage.objects, older.unwrap_or_default()))
+    Ok(format!(
+        "{:>10}  {:>9}{}  {place}\n",
+        size(usage.size),
+        usage.objects,
+        older.unwrap_or_default()
+    ))
 }
 
 #[cfg(test)]
@@ -252,6 +267,9 @@ mod tests {
         assert_eq!(folders("", 1, &keys), owned(&[("a/", 3), ("ab/", 1), ("", 6)]));
         assert_eq!(folders("", 9, &keys), owned(&[("a/b/", 2), ("a/", 3), ("ab/", 1), ("", 6)]));
         assert_eq!(folders("a", 1, &keys[..5]), owned(&[("a/", 3), ("ab/", 1), ("a", 5)]));
-        assert_eq!(folders("a/", 1, &["a/", "a//b", "a/é/b"]), owned(&[("a//", 1), ("a/é/", 1), ("a/", 3)]));
+        assert_eq!(
+            folders("a/", 1, &["a/", "a//b", "a/é/b"]),
+            owned(&[("a//", 1), ("a/é/", 1), ("a/", 3)])
+        );
     }
 }

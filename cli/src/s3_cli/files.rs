@@ -1,8 +1,8 @@
 //! Finds the files below a folder, in the order of the keys that they become.
 //!
-//! A listing of S3 has the same order, so the two can be compared in one pass. Memory grows with the size of the largest
-//! folders, not with the number of files. Links to files are followed. Links to folders are not: they may form a circle
-//! or lead out of the folder.
+//! A listing of S3 has the same order, so the two can be compared in one pass. Memory grows with
+//! the size of the largest folders, not with the number of files. Links to files are followed.
+//! Links to folders are not: they may form a circle or lead out of the folder.
 
 use std::fs::{DirEntry, Metadata};
 use std::io;
@@ -33,7 +33,8 @@ pub(super) enum Found {
 
 /// The files below a folder, read from disk as needed.
 pub(super) struct Files {
-    /// The folders from the outermost to the current one, each with the names that are still to come.
+    /// The folders from the outermost to the current one, each with the names that are still to
+    /// come.
     open: Vec<std::vec::IntoIter<Name>>,
 }
 
@@ -53,7 +54,10 @@ impl Files {
     /// Returns what an entry is, or `None` if it is neither a file nor a folder.
     fn look(&mut self, entry: &Name) -> Option<Found> {
         if std::str::from_utf8(&entry.name).is_err() {
-            return Some(Found::Unreadable(anyhow!("{} has a name that is not UTF-8", entry.path.display())));
+            return Some(Found::Unreadable(anyhow!(
+                "{} has a name that is not UTF-8",
+                entry.path.display()
+            )));
         }
         if entry.is_folder && !entry.path.is_symlink() {
             let error = match read(&entry.path, &entry.name) {
@@ -72,9 +76,9 @@ impl Files {
                 Some(Found::Link)
             }
             Ok(found) if found.is_file() => Some(Found::File(found)),
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Some(Found::Unreadable(anyhow!(error).context(format!("look at {}", entry.path.display()))))
-            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Some(Found::Unreadable(
+                anyhow!(error).context(format!("look at {}", entry.path.display())),
+            )),
             Ok(_) | Err(_) => {
                 eprintln!("ferrozone: left out {}: it is not a file", shown(&entry.path));
                 None
@@ -111,8 +115,9 @@ fn read(folder: &Path, above: &[u8]) -> io::Result<std::vec::IntoIter<Name>> {
         name.extend(is_folder.then_some(b'/'));
         Ok(Name { name, path, is_folder })
     };
-    let mut names =
-        std::fs::read_dir(folder)?.map(|entry| entry.and_then(name)).collect::<io::Result<Vec<_>>>()?;
+    let mut names = std::fs::read_dir(folder)?
+        .map(|entry| entry.and_then(name))
+        .collect::<io::Result<Vec<_>>>()?;
     names.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     Ok(names.into_iter())
 }
@@ -145,7 +150,8 @@ mod tests {
             .map(|entry| entry.name.as_str())
             .collect();
         assert_eq!(files, ["a", "b.c", "b/c", "b/d/e", "b0", "c", "ü"]);
-        let others: Vec<_> = entries.iter().filter(|entry| !matches!(entry.found, Found::File(_))).collect();
+        let others: Vec<_> =
+            entries.iter().filter(|entry| !matches!(entry.found, Found::File(_))).collect();
         assert!(
             matches!(others[0], Entry { name, found: Found::Link, .. } if name == "b/circle/"),
             "{others:?}"

@@ -1,13 +1,16 @@
-//! `ferrozone mb | ls | du | cp | mv | sync | mirror | cat | rm | rb | share`: S3 commands for any endpoint.
+//! `ferrozone mb | ls | du | cp | mv | sync | mirror | cat | rm | rb | share`: S3 commands for any
+//! endpoint.
 //!
-//! Objects are addressed as `s3://bucket/key`. Without an endpoint the commands use the server whose data directory is
-//! in the working directory, so that a newcomer can store an object without any settings.
+//! Objects are addressed as `s3://bucket/key`. Without an endpoint the commands use the server
+//! whose data directory is in the working directory, so that a newcomer can store an object without
+//! any settings.
 //!
 //! Exit codes: 0 success; 1 failure, explained on standard error; 130 interrupted.
 //!
 //! Code map:
 //! * `address`: `s3://` and paths; `files`: what is in a folder;
-//! * `copy`: which files become which objects; `sync` and `compare`: what differs between two places;
+//! * `copy`: which files become which objects; `sync` and `compare`: what differs between two
+//!   places;
 //! * `steps`: copies and moves several files or objects at once; `transfer`: one of them;
 //! * `mirror`: copies from another server, with versions;
 //! * `share`: presigned URLs; `du`: sums of a listing.
@@ -49,7 +52,8 @@ pub(crate) use self::mirror::MirrorArgs;
 pub(crate) use self::share::ShareArgs;
 pub(crate) use self::sync::SyncArgs;
 
-/// Connections of one command. Twice the number of concurrent copies, because a large file sends several parts at once.
+/// Connections of one command. Twice the number of concurrent copies, because a large file sends
+/// several parts at once.
 const CONNECTIONS: usize = 16;
 /// Exit code of an interrupted program, as in shells.
 const EXIT_INTERRUPTED: u8 = 130;
@@ -82,8 +86,8 @@ In a bucket with versioning, deleted objects can come back: see \"ferrozone sh k
 /// The server to use, and the credentials for it.
 #[derive(Debug, Args)]
 pub(crate) struct ServerArgs {
-    /// Data directory of a server on this machine. Its address and root credentials are used [default:
-    /// ./ferrozone-data, if no endpoint is given].
+    /// Data directory of a server on this machine. Its address and root credentials are used
+    /// [default: ./ferrozone-data, if no endpoint is given].
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// URL of the server. Needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment.
@@ -102,19 +106,23 @@ impl ServerArgs {
     /// Returns a client, and the region that it signs for.
     fn connect(&self) -> anyhow::Result<(S3Client, String)> {
         let (url, credentials, region, key_file) = match (&self.endpoint, &self.data_dir) {
-            (Some(url), _) => (url.clone(), credentials_of_environment()?, region_of_environment(), None),
+            (Some(url), _) => {
+                (url.clone(), credentials_of_environment()?, region_of_environment(), None)
+            }
             (None, given) => {
                 let dir = given.as_deref().unwrap_or(Path::new(DATA_DIR_DEFAULT));
                 let endpoints: Option<Endpoints> = read_json(&Endpoints::file(dir))?;
-                let endpoints = endpoints.filter(|endpoints| !endpoints.s3.is_empty()).with_context(|| {
-                    format!(
-                        "no S3 server has run in {}: name its directory by --data-dir, or set AWS_ENDPOINT_URL, \
-                         AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-                        dir.display()
-                    )
-                })?;
+                let endpoints =
+                    endpoints.filter(|endpoints| !endpoints.s3.is_empty()).with_context(|| {
+                        format!(
+                            "no S3 server has run in {}: name its directory by --data-dir, or \
+                             set AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+                            dir.display()
+                        )
+                    })?;
                 let root = Endpoints::credentials(dir)?;
-                let credentials = Credentials::new(root.access_key.clone(), root.secret_key.clone());
+                let credentials =
+                    Credentials::new(root.access_key.clone(), root.secret_key.clone());
                 (endpoints.s3, credentials, Some(endpoints.region), Some(dir.join("cluster.json")))
             }
         };
@@ -122,8 +130,9 @@ impl ServerArgs {
     }
 }
 
-/// Returns a client of the server at `url`, and the region that it signs for. The server's certificate is checked by
-/// `ca`, else by the authority beside the cluster's key file, else by those that the machine trusts.
+/// Returns a client of the server at `url`, and the region that it signs for. The server's
+/// certificate is checked by `ca`, else by the authority beside the cluster's key file, else by
+/// those that the machine trusts.
 pub(crate) fn client_of(
     url: &str,
     credentials: Credentials,
@@ -251,7 +260,9 @@ pub(crate) async fn rb(args: RbArgs) -> anyhow::Result<ExitCode> {
     if args.force {
         let is_empty = match client.bucket_versioning(bucket).await? {
             Versioning::Unversioned => delete_all(&client, &args.bucket).await?,
-            Versioning::Enabled | Versioning::Suspended => delete_all_versions(&client, bucket).await?,
+            Versioning::Enabled | Versioning::Suspended => {
+                delete_all_versions(&client, bucket).await?
+            }
         };
         if !is_empty {
             eprintln!("ferrozone: {} was not removed, because it is not empty", args.bucket);
@@ -268,7 +279,8 @@ pub(crate) async fn ls(args: LsArgs) -> anyhow::Result<ExitCode> {
     let client = args.server.client()?;
     let Some(place) = args.place else {
         for bucket in client.list_buckets().await? {
-            let line = format!("{}  s3://{}\n", when(&bucket.creation_date), printable(&bucket.name));
+            let line =
+                format!("{}  s3://{}\n", when(&bucket.creation_date), printable(&bucket.name));
             write_out(line.as_bytes())?;
         }
         return Ok(ExitCode::SUCCESS);
@@ -315,7 +327,10 @@ pub(crate) async fn rm(args: RmArgs) -> anyhow::Result<ExitCode> {
         if args.dry_run {
             let mut objects = copy::objects(&client, &folder);
             while let Some(object) = objects.try_next().await? {
-                write_out(format!("would delete {}\n", shown(&folder.bucket, &object.key, None)).as_bytes())?;
+                write_out(
+                    format!("would delete {}\n", shown(&folder.bucket, &object.key, None))
+                        .as_bytes(),
+                )?;
             }
             return Ok(ExitCode::SUCCESS);
         }
@@ -369,36 +384,48 @@ pub(crate) async fn share(args: ShareArgs) -> anyhow::Result<ExitCode> {
     share::run(args).await
 }
 
-/// Deletes every object below an address. Returns false if some remain, after reporting each of them.
+/// Deletes every object below an address. Returns false if some remain, after reporting each of
+/// them.
 async fn delete_all(client: &S3Client, place: &S3Address) -> anyhow::Result<bool> {
     let mut is_whole = true;
-    let mut pages =
-        client.list_pages(&place.bucket, ListRequest { prefix: place.key.clone(), ..ListRequest::default() });
+    let mut pages = client.list_pages(
+        &place.bucket,
+        ListRequest { prefix: place.key.clone(), ..ListRequest::default() },
+    );
     while let Some(page) = pages.next().await? {
-        let objects: Vec<_> = page.objects.iter().map(|object| (object.key.as_str(), None)).collect();
+        let objects: Vec<_> =
+            page.objects.iter().map(|object| (object.key.as_str(), None)).collect();
         is_whole &= delete(client, &place.bucket, &objects).await?;
     }
     Ok(is_whole)
 }
 
-/// Deletes all versions and delete markers in a bucket. Returns false if some remain, after reporting each.
+/// Deletes all versions and delete markers in a bucket. Returns false if some remain, after
+/// reporting each.
 async fn delete_all_versions(client: &S3Client, bucket: &str) -> anyhow::Result<bool> {
     let mut is_whole = true;
     let mut pages = client.version_pages(bucket, "");
     while let Some(page) = pages.next().await? {
-        let versions: Vec<_> =
-            page.iter().map(|version| (version.key.as_str(), Some(version.version_id.as_str()))).collect();
+        let versions: Vec<_> = page
+            .iter()
+            .map(|version| (version.key.as_str(), Some(version.version_id.as_str())))
+            .collect();
         is_whole &= delete(client, bucket, &versions).await?;
     }
     Ok(is_whole)
 }
 
 /// Deletes objects, or the versions that are named, and reports each. Returns false if some remain.
-async fn delete(client: &S3Client, bucket: &str, objects: &[(&str, Option<&str>)]) -> anyhow::Result<bool> {
+async fn delete(
+    client: &S3Client,
+    bucket: &str,
+    objects: &[(&str, Option<&str>)],
+) -> anyhow::Result<bool> {
     let failures = client.delete_objects(bucket, objects).await?;
     let is_deleted = |(key, version_id): &&(&str, Option<&str>)| {
         !failures.iter().any(|failure| {
-            failure.key == *key && (version_id.is_none() || failure.version_id.as_deref() == *version_id)
+            failure.key == *key
+                && (version_id.is_none() || failure.version_id.as_deref() == *version_id)
         })
     };
     let text: String = objects
@@ -425,7 +452,8 @@ fn when(timestamp: &str) -> String {
     timestamp.get(..19).unwrap_or(timestamp).replace('T', " ")
 }
 
-/// Reports on standard output what was done. If the reader has closed it (`| head`), the work goes on unreported.
+/// Reports on standard output what was done. If the reader has closed it (`| head`), the work goes
+/// on unreported.
 fn print(text: &str) -> anyhow::Result<()> {
     match std::io::stdout().lock().write_all(text.as_bytes()) {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
@@ -433,8 +461,9 @@ fn print(text: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Writes what was asked for to standard output. If the reader has closed it (`| head`), the program ends quietly, as
-/// other programs do. So a command that changes anything uses [`print()`] instead.
+/// Writes what was asked for to standard output. If the reader has closed it (`| head`), the
+/// program ends quietly, as other programs do. So a command that changes anything uses [`print()`]
+/// instead.
 pub(crate) fn write_out(bytes: &[u8]) -> anyhow::Result<()> {
     match std::io::stdout().lock().write_all(bytes) {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(0),

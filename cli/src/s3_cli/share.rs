@@ -1,6 +1,8 @@
-//! `ferrozone share`: makes presigned URLs, with which anyone can fetch or store one object without credentials.
+//! `ferrozone share`: makes presigned URLs, with which anyone can fetch or store one object without
+//! credentials.
 //!
-//! The server is asked first whether the object or bucket exists. Otherwise the recipient would notice a wrong name.
+//! The server is asked first whether the object or bucket exists. Otherwise the recipient would
+//! notice a wrong name.
 
 use std::net::IpAddr;
 use std::process::ExitCode;
@@ -59,7 +61,9 @@ pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
         false => (Method::GET, client.head_object(bucket, key).await.map(drop)),
     };
     match found {
-        Err(error) if error.is_not_found() && args.upload => bail!("bucket {bucket} does not exist"),
+        Err(error) if error.is_not_found() && args.upload => {
+            bail!("bucket {bucket} does not exist")
+        }
         Err(error) if error.is_not_found() => bail!("{} does not exist", args.object),
         // A user who may store objects is not always permitted to look at the bucket.
         Err(error) if args.upload && error.s3().is_some() => {}
@@ -70,13 +74,17 @@ pub(super) async fn run(args: ShareArgs) -> anyhow::Result<ExitCode> {
     let url = client.presign(endpoint, &method, bucket, key, args.expires)?;
     if args.json {
         let expires_at = time(now_ms + args.expires.as_secs() * 1000);
-        print(&format!("{}\n", json!({"url": url, "method": method.as_str(), "expires_at": expires_at})))?;
+        print(&format!(
+            "{}\n",
+            json!({"url": url, "method": method.as_str(), "expires_at": expires_at})
+        ))?;
     } else {
         print(&format!("{url}\n"))?;
     }
     if args.public_url.is_none() && is_loopback(endpoint.host()) {
         eprintln!(
-            "ferrozone: this link works only on this machine; name the server's public address by --public-url"
+            "ferrozone: this link works only on this machine; name the server's public address \
+             by --public-url"
         );
     }
     Ok(ExitCode::SUCCESS)
@@ -88,7 +96,8 @@ fn is_loopback(host: &str) -> bool {
 
 fn parse_lifetime(text: &str) -> Result<Duration, String> {
     let span: Span = text.parse().map_err(|_| "it is not a time such as 30m, 12h or 7d")?;
-    let lifetime = span.to_duration(SpanRelativeTo::days_are_24_hours()).map(|lifetime| lifetime.as_secs());
+    let lifetime =
+        span.to_duration(SpanRelativeTo::days_are_24_hours()).map(|lifetime| lifetime.as_secs());
     match lifetime.map(u64::try_from) {
         Ok(Ok(seconds @ 1..=LIFETIME_S_MAX)) => Ok(Duration::from_secs(seconds)),
         _ => Err("a link can work for 1 second to 7 days".to_owned()),

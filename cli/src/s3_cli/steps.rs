@@ -1,7 +1,7 @@
 //! Copies and moves files and objects, several at once, and reports each.
 //!
-//! What fails is reported on standard error, and the rest goes on. If the disk is full or the server cannot be reached,
-//! the command stops, because everything after it would fail too.
+//! What fails is reported on standard error, and the rest goes on. If the disk is full or the
+//! server cannot be reached, the command stops, because everything after it would fail too.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal};
@@ -78,8 +78,8 @@ impl Step {
     }
 }
 
-/// Runs a command that copies. If it is interrupted or fails, long files that were partly transferred are left for the next
-/// run if `continues` says so, and removed otherwise.
+/// Runs a command that copies. If it is interrupted or fails, long files that were partly
+/// transferred are left for the next run if `continues` says so, and removed otherwise.
 pub(super) async fn run(
     server: &ServerArgs,
     continues: bool,
@@ -128,19 +128,21 @@ pub(super) async fn each<T>(
 pub(super) fn is_hopeless(error: &anyhow::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     error.chain().any(|cause| {
-        let is_disk = cause
-            .downcast_ref::<io::Error>()
-            .is_some_and(|error| matches!(error.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem));
+        let is_disk = cause.downcast_ref::<io::Error>().is_some_and(|error| {
+            matches!(error.kind(), StorageFull | QuotaExceeded | ReadOnlyFilesystem)
+        });
         is_disk || matches!(cause.downcast_ref(), Some(s3_client::Error::Connect { .. }))
     })
 }
 
-/// Returns a bar that shows the bytes copied and those known to come. It is hidden if there is no terminal.
+/// Returns a bar that shows the bytes copied and those known to come. It is hidden if there is no
+/// terminal.
 fn bar() -> ProgressBar {
     if !io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
-    let style = "{bar:30} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec}, {eta} left{msg}";
+    let style =
+        "{bar:30} {binary_bytes} of {binary_total_bytes}, {binary_bytes_per_sec}, {eta} left{msg}";
     let bar = ProgressBar::new(0);
     bar.set_style(ProgressStyle::with_template(style).expect("the template is well-formed"));
     bar
@@ -154,7 +156,8 @@ mod tests {
     async fn only_what_would_repeat_stops_the_rest() {
         let run = async |kind: io::ErrorKind| {
             let items = futures_util::stream::iter((0..100).map(Ok));
-            each(items, &ProgressBar::hidden(), async |_: i32| Err(io::Error::from(kind).into())).await
+            each(items, &ProgressBar::hidden(), async |_: i32| Err(io::Error::from(kind).into()))
+                .await
         };
         assert_eq!(run(io::ErrorKind::PermissionDenied).await.unwrap(), 100);
         assert!(run(io::ErrorKind::StorageFull).await.is_err());

@@ -1,13 +1,16 @@
 //! `ferrozone sync`: makes a folder or bucket like another one, by copying only what differs.
 //!
-//! Two files or objects are the same if their size is, and if their times show that neither has changed since the last
-//! copy. If the times leave doubt, the content is compared by a checksum, so a file is never skipped because its time
-//! is old, and never sent again because only its time is new. If the server has no checksum, the file is copied.
+//! Two files or objects are the same if their size is, and if their times show that neither has
+//! changed since the last copy. If the times leave doubt, the content is compared by a checksum, so
+//! a file is never skipped because its time is old, and never sent again because only its time is
+//! new. If the server has no checksum, the file is copied.
 //!
-//! Deletions come last, after a second comparison, and only if everything could be copied. Otherwise a file that was
-//! renamed could be gone in its old place before it has arrived in the new one.
+//! Deletions come last, after a second comparison, and only if everything could be copied.
+//! Otherwise a file that was renamed could be gone in its old place before it has arrived in the
+//! new one.
 //!
-//! An interrupted run leaves no state except the parts of long files that it transferred. The next run continues them.
+//! An interrupted run leaves no state except the parts of long files that it transferred. The next
+//! run continues them.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -23,7 +26,9 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use super::address::{Address, S3Address, path_below};
-use super::compare::{Content, Item, Listed, Listing, Pair, Pairs, files, keys, stored_s, times_agree};
+use super::compare::{
+    Content, Item, Listed, Listing, Pair, Pairs, files, keys, stored_s, times_agree,
+};
 use super::copy::folder_of;
 use super::steps::{self, Step, each, shown};
 use super::transfer::{Transfers, fetch, has_content, time_of};
@@ -53,13 +58,15 @@ pub(crate) struct SyncArgs {
     /// Folder, s3://BUCKET or s3://BUCKET/FOLDER
     #[arg(value_parser = parse_address)]
     target: Address,
-    /// Also delete from the target what the source does not have. Nothing is deleted if something could not be copied.
+    /// Also delete from the target what the source does not have. Nothing is deleted if something
+    /// could not be copied.
     #[arg(long)]
     delete: bool,
     /// Only say what would be copied and deleted.
     #[arg(long)]
     dry_run: bool,
-    /// Neither copy nor delete names that match, such as '*.tmp' or 'cache/*'. A * also matches slashes. Can be repeated.
+    /// Neither copy nor delete names that match, such as '*.tmp' or 'cache/*'. A * also matches
+    /// slashes. Can be repeated.
     #[arg(long, value_name = "PATTERN")]
     exclude: Vec<Pattern>,
     /// Compare all files of equal size by a checksum, not only where the times leave doubt.
@@ -140,12 +147,14 @@ impl Sync<'_> {
             refusal = self.refusal();
             let is_surplus = self.report.borrow().only_in_target > 0;
             if self.args.delete && is_surplus && refusal.is_none() {
-                let failed = each(self.surplus()?, bar, async |item| self.delete(item).await).await?;
+                let failed =
+                    each(self.surplus()?, bar, async |item| self.delete(item).await).await?;
                 self.report.borrow_mut().failed = failed;
             }
         }
         let report = self.report.borrow();
-        let text = if self.args.json { serde_json::to_string(&*report)? + "\n" } else { report.text() };
+        let text =
+            if self.args.json { serde_json::to_string(&*report)? + "\n" } else { report.text() };
         bar.suspend(|| print(&text))?;
         copied?;
         match refusal.filter(|_| self.args.delete && report.only_in_target > 0) {
@@ -184,8 +193,11 @@ impl Sync<'_> {
             Place::Folder(folder) => files(folder)?,
         };
         let exclude = &self.args.exclude;
-        let is_excluded = |listed: &Listed| exclude.iter().any(|pattern| pattern.matches(listed.name()));
-        Ok(listing.filter(move |listed| std::future::ready(!listed.as_ref().is_ok_and(is_excluded))).boxed())
+        let is_excluded =
+            |listed: &Listed| exclude.iter().any(|pattern| pattern.matches(listed.name()));
+        Ok(listing
+            .filter(move |listed| std::future::ready(!listed.as_ref().is_ok_and(is_excluded)))
+            .boxed())
     }
 
     /// Compares the two places again and returns what only the target has. Ends at the first error.
@@ -201,7 +213,8 @@ impl Sync<'_> {
         }))
     }
 
-    /// Copies the source of a pair, unless the target is the same. Returns the line that reports it.
+    /// Copies the source of a pair, unless the target is the same. Returns the line that reports
+    /// it.
     async fn settle(&self, pair: Pair) -> anyhow::Result<String> {
         let Some(source) = pair.source else {
             self.report.borrow_mut().only_in_target += 1;
@@ -209,10 +222,11 @@ impl Sync<'_> {
         };
         let step = self.step(&source)?;
         let is_same = match &pair.target {
-            Some(target) if source.size() == target.size() => self
-                .is_same(&source, target)
-                .await
-                .with_context(|| format!("compare {}", step.shown(" with ")))?,
+            Some(target) if source.size() == target.size() => {
+                self.is_same(&source, target)
+                    .await
+                    .with_context(|| format!("compare {}", step.shown(" with ")))?
+            }
             _ => false,
         };
         let mut line = String::new();
@@ -229,17 +243,25 @@ impl Sync<'_> {
             report.copied += 1;
             report.copied_bytes += source.size();
         }
-        self.transfers.bar.set_message(format!("; {} copied, {} unchanged", report.copied, report.unchanged));
+        self.transfers
+            .bar
+            .set_message(format!("; {} copied, {} unchanged", report.copied, report.unchanged));
         Ok(if self.args.json { String::new() } else { line })
     }
 
     fn step(&self, source: &Item) -> anyhow::Result<Step> {
-        let below = |to: &S3Address| S3Address::new(&to.bucket, &format!("{}{}", to.key, source.name));
+        let below =
+            |to: &S3Address| S3Address::new(&to.bucket, &format!("{}{}", to.key, source.name));
         Ok(match (&source.content, &self.target) {
-            (Content::File(file, _), Place::Keys(to)) => Step::Upload { file: file.clone(), to: below(to) },
-            (Content::Object(from, _), Place::Keys(to)) => Step::Within { from: from.clone(), to: below(to) },
+            (Content::File(file, _), Place::Keys(to)) => {
+                Step::Upload { file: file.clone(), to: below(to) }
+            }
+            (Content::Object(from, _), Place::Keys(to)) => {
+                Step::Within { from: from.clone(), to: below(to) }
+            }
             (Content::Object(from, _), Place::Folder(folder)) => {
-                let file = path_below(folder, &source.name).with_context(|| format!("fetch {from}"))?;
+                let file =
+                    path_below(folder, &source.name).with_context(|| format!("fetch {from}"))?;
                 Step::Download { from: from.clone(), file }
             }
             (Content::File(..), Place::Folder(_)) => bail!(NO_S3),
@@ -278,9 +300,11 @@ impl Sync<'_> {
         if is_same
             && !is_upload
             && !self.args.dry_run
-            && let Some(time) = stored_s(object).and_then(|stored_s| time_of(stored_s, &object.etag))
+            && let Some(time) =
+                stored_s(object).and_then(|stored_s| time_of(stored_s, &object.etag))
         {
-            // The next run then sees by the time that the file is the same. If it fails, that run compares again.
+            // The next run then sees by the time that the file is the same. If it fails, that run
+            // compares again.
             let _ = File::open(path).and_then(|file| file.set_modified(time.into()));
         }
         Ok(is_same)
@@ -319,7 +343,9 @@ impl Sync<'_> {
         if !self.args.dry_run {
             let deleted = match &item.content {
                 Content::File(path, _) => std::fs::remove_file(path).map_err(Into::into),
-                Content::Object(address, object) => self.transfers.delete(address, Some(&object.etag)).await,
+                Content::Object(address, object) => {
+                    self.transfers.delete(address, Some(&object.etag)).await
+                }
             };
             deleted.with_context(|| format!("delete {name}"))?;
         }
@@ -341,17 +367,19 @@ impl Report {
         };
         match self.dry_run {
             true => format!(
-                "Nothing was changed: {copied} to copy ({bytes}), {deleted} to delete, {unchanged} unchanged, {failed} failed{left}\n"
+                "Nothing was changed: {copied} to copy ({bytes}), {deleted} to delete, \
+                 {unchanged} unchanged, {failed} failed{left}\n"
             ),
             false => format!(
-                "{copied} copied ({bytes}), {deleted} deleted, {unchanged} unchanged, {failed} failed{left}\n"
+                "{copied} copied ({bytes}), {deleted} deleted, {unchanged} unchanged, {failed} \
+                 failed{left}\n"
             ),
         }
     }
 }
 
-/// Returns whether an object needs no copy onto another one of the same size, or `None` if the listing cannot tell. The
-/// copy of an object that was sent in parts may have another entity tag.
+/// Returns whether an object needs no copy onto another one of the same size, or `None` if the
+/// listing cannot tell. The copy of an object that was sent in parts may have another entity tag.
 fn is_same_by_listing(source: &ObjectEntry, target: &ObjectEntry) -> Option<bool> {
     let has_parts = source.etag.contains('-') || target.etag.contains('-');
     let may_be_copy = has_parts && stored_s(source) <= stored_s(target);

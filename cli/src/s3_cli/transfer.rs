@@ -1,12 +1,14 @@
-//! Sends and fetches one file. Long files are sent in parts, several at once. Each part is held in memory, so that it
-//! can be signed and sent again. A download that breaks off continues where it ended, if the object is still the same. What
-//! arrives is compared with the checksum that the server has stored.
+//! Sends and fetches one file. Long files are sent in parts, several at once. Each part is held in
+//! memory, so that it can be signed and sent again. A download that breaks off continues where it
+//! ended, if the object is still the same. What arrives is compared with the checksum that the
+//! server has stored.
 //!
 //! Invariants:
-//! * Files being sent take at most [`MEMORY_MIB`] of memory, or one part if that is larger; standard input two parts.
+//! * Files being sent take at most [`MEMORY_MIB`] of memory, or one part if that is larger;
+//!   standard input two parts.
 //! * A fetched file appears completely or not at all.
-//! * Fetched files are durable when the command ends, or when the object is deleted. Syncing each of many files would take
-//!   longer than fetching them.
+//! * Fetched files are durable when the command ends, or when the object is deleted. Syncing each
+//!   of many files would take longer than fetching them.
 //! * An upload succeeds only if the object is what the file was at one time.
 
 use std::collections::BTreeMap;
@@ -37,7 +39,8 @@ const PART_BYTES: u64 = 16 * MIB;
 const PARTS_MAX: u64 = 10_000;
 /// Maximum number of parts of one file that are sent at once.
 const PARTS_AT_ONCE: usize = 4;
-/// Standard input has no known length, so its parts double in size each time after this many: 10,000 hold 960 GiB.
+/// Standard input has no known length, so its parts double in size each time after this many:
+/// 10,000 hold 960 GiB.
 const PARTS_OF_A_SIZE: u64 = 2000;
 /// Maximum memory for parts being sent, in MiB.
 const MEMORY_MIB: u32 = 128;
@@ -71,7 +74,8 @@ pub(super) struct Transfers {
     pub(super) client: S3Client,
     pub(super) bar: ProgressBar,
     memory: Semaphore,
-    /// Whether long files that were only partly transferred are left for the next run, which continues them.
+    /// Whether long files that were only partly transferred are left for the next run, which
+    /// continues them.
     continues: bool,
     /// Multipart uploads that were begun and not completed.
     unfinished: Mutex<Vec<(S3Address, String)>>,
@@ -82,12 +86,20 @@ pub(super) struct Transfers {
 impl Transfers {
     pub(super) fn new(client: S3Client, bar: ProgressBar, continues: bool) -> Self {
         let memory = Semaphore::new(MEMORY_MIB as usize);
-        Self { client, bar, memory, continues, unfinished: Mutex::default(), unsynced: Mutex::default() }
+        Self {
+            client,
+            bar,
+            memory,
+            continues,
+            unfinished: Mutex::default(),
+            unsynced: Mutex::default(),
+        }
     }
 
     /// Stores a file as an object. Returns which state of the file it stored.
     ///
-    /// A file that changes meanwhile is sent again if it is short. If it is long, nothing is stored.
+    /// A file that changes meanwhile is sent again if it is short. If it is long, nothing is
+    /// stored.
     pub(super) async fn upload(&self, file: &Path, to: &S3Address) -> anyhow::Result<Stamp> {
         let opened = Arc::new(File::open(file)?);
         let mut stamp = Stamp::of(&opened.metadata()?);
@@ -110,7 +122,12 @@ impl Transfers {
     }
 
     /// Stores a long file as an object.
-    async fn upload_parts(&self, opened: &Arc<File>, stamp: Stamp, to: &S3Address) -> anyhow::Result<()> {
+    async fn upload_parts(
+        &self,
+        opened: &Arc<File>,
+        stamp: Stamp,
+        to: &S3Address,
+    ) -> anyhow::Result<()> {
         let length = stamp.length;
         let part_bytes = part_bytes(length);
         let (id, stored) = match self.find_unfinished(opened, length, to).await? {
@@ -118,7 +135,8 @@ impl Transfers {
             None => (self.begin(to).await?, Vec::new()),
         };
         let parts = stream::iter(0..length.div_ceil(part_bytes)).map(|index| {
-            let (id, stored) = (&id, stored.iter().find(|stored| u64::from(stored.part.number) == index + 1));
+            let (id, stored) =
+                (&id, stored.iter().find(|stored| u64::from(stored.part.number) == index + 1));
             async move {
                 let offset = index * part_bytes;
                 let length = part_bytes.min(length - offset);
@@ -141,8 +159,8 @@ impl Transfers {
         self.complete(to, &id, &parts).await
     }
 
-    /// Returns an upload of this file that an earlier run left unfinished, and its parts. They must all be equal to the
-    /// file's: other programs may be uploading the same key.
+    /// Returns an upload of this file that an earlier run left unfinished, and its parts. They must
+    /// all be equal to the file's: other programs may be uploading the same key.
     async fn find_unfinished(
         &self,
         opened: &Arc<File>,
@@ -224,7 +242,8 @@ impl Transfers {
             bail!("there is a folder of this name");
         }
         if let Some(folder) = file.parent() {
-            std::fs::create_dir_all(folder).with_context(|| format!("make folder {}", folder.display()))?;
+            std::fs::create_dir_all(folder)
+                .with_context(|| format!("make folder {}", folder.display()))?;
         }
         let object = self.client.get_object(&from.bucket, &from.key).await?;
         let (etag, length) =
@@ -234,13 +253,15 @@ impl Transfers {
         let mut check = object.head.content_check();
         // The usual mode of a new file, which the umask then restricts.
         let mut out = match (&etag, &check) {
-            // Without a check, nobody would notice if the old and the new bytes did not fit together.
+            // Without a check, nobody would notice if the old and the new bytes did not fit
+            // together.
             (Some(etag), Some(_)) if self.continues => FreshFile::resume(file, 0o666, etag)?,
             _ => FreshFile::begin_replacing(file, 0o666)?,
         };
         let present;
         (out, check, present) = tokio::task::spawn_blocking(move || {
-            let present = out.read(|bytes| check.iter_mut().for_each(|check| check.update(bytes)))?;
+            let present =
+                out.read(|bytes| check.iter_mut().for_each(|check| check.update(bytes)))?;
             anyhow::Ok((out, check, present))
         })
         .await??;
@@ -260,7 +281,8 @@ impl Transfers {
             out.discard();
             return Err(error);
         }
-        if let Some(time) = modified.and_then(|time| time_of(time.timestamp().as_second(), etag.as_deref()?))
+        if let Some(time) =
+            modified.and_then(|time| time_of(time.timestamp().as_second(), etag.as_deref()?))
         {
             out.set_modified(time.into())?;
         }
@@ -286,7 +308,8 @@ impl Transfers {
         Ok(())
     }
 
-    /// Returns the entity tag of an object that is to be moved. Refuses a target that could be the same object.
+    /// Returns the entity tag of an object that is to be moved. Refuses a target that could be the
+    /// same object.
     pub(super) async fn etag_of_movable(
         &self,
         from: &S3Address,
@@ -294,13 +317,15 @@ impl Transfers {
     ) -> anyhow::Result<Option<String>> {
         let source = self.client.head_object(&from.bucket, &from.key).await?;
         if from.key == to.key {
-            // Two names can lead to one bucket. Then the copy would change nothing, and the deletion would lose the object.
+            // Two names can lead to one bucket. Then the copy would change nothing, and the
+            // deletion would lose the object.
             match self.client.head_object(&to.bucket, &to.key).await {
                 Err(error) if error.is_not_found() => {}
                 Err(error) => return Err(error.into()),
                 Ok(target) if is_alike(&source, &target) => {
                     bail!(
-                        "the target has the same content and time, so it may be the same object in a bucket with two names"
+                        "the target has the same content and time, so it may be the same object \
+                         in a bucket with two names"
                     )
                 }
                 Ok(_) => {}
@@ -310,7 +335,11 @@ impl Transfers {
     }
 
     /// Deletes an object, unless its entity tag is another one by now.
-    pub(super) async fn delete(&self, object: &S3Address, etag: Option<&str>) -> anyhow::Result<()> {
+    pub(super) async fn delete(
+        &self,
+        object: &S3Address,
+        etag: Option<&str>,
+    ) -> anyhow::Result<()> {
         let etag = etag.map(HeaderValue::from_str).transpose()?;
         let condition = etag.map(|etag| (IF_MATCH, etag)).into_iter().collect();
         self.client.delete_object_with(&object.bucket, &object.key, condition).await?;
@@ -358,12 +387,18 @@ impl Transfers {
     ) -> anyhow::Result<UploadedPart> {
         let length = bytes.len() as u64;
         let number = u16::try_from(number).context("an object has too many parts")?;
-        let part = self.client.upload_part(&to.bucket, &to.key, id, number, Payload::from(bytes)).await?;
+        let part =
+            self.client.upload_part(&to.bucket, &to.key, id, number, Payload::from(bytes)).await?;
         self.bar.inc(length);
         Ok(part)
     }
 
-    async fn complete(&self, to: &S3Address, id: &str, parts: &[UploadedPart]) -> anyhow::Result<()> {
+    async fn complete(
+        &self,
+        to: &S3Address,
+        id: &str,
+        parts: &[UploadedPart],
+    ) -> anyhow::Result<()> {
         self.client.complete_multipart_upload(&to.bucket, &to.key, id, parts).await?;
         self.unfinished.lock().retain(|(_, other)| other != id);
         Ok(())
@@ -451,8 +486,8 @@ fn verify(check: Option<ContentCheck>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the time that a fetched file gets: when the object was written, in whole seconds. The rest of the second stands
-/// for the content, because an object can change twice in a second.
+/// Returns the time that a fetched file gets: when the object was written, in whole seconds. The
+/// rest of the second stands for the content, because an object can change twice in a second.
 pub(super) fn time_of(stored_s: i64, etag: &str) -> Option<Timestamp> {
     // 7 hexadecimal digits are less than 1,000,000,000 ns.
     let digits = etag.trim_matches('"').get(..7)?;
@@ -500,7 +535,8 @@ mod tests {
         for length in [PART_BYTES * PARTS_MAX, PART_BYTES * PARTS_MAX + 1, 5 << 40] {
             assert!(length.div_ceil(part_bytes(length)) <= PARTS_MAX, "{length}");
         }
-        let of_stream: u64 = (1..=PARTS_MAX).map(|number| PART_BYTES << (number / PARTS_OF_A_SIZE)).sum();
+        let of_stream: u64 =
+            (1..=PARTS_MAX).map(|number| PART_BYTES << (number / PARTS_OF_A_SIZE)).sum();
         assert!(of_stream >= 960 << 30 && PART_BYTES << (PARTS_MAX / PARTS_OF_A_SIZE) <= 5 << 30);
     }
 }

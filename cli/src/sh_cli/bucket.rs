@@ -71,7 +71,8 @@ pub(super) async fn run(screen: &Screen, command: BucketCommand) -> anyhow::Resu
     match command {
         BucketCommand::Create { bucket, user, quota } => {
             let [volume, name] = parts(&bucket)?;
-            let body = json!({ "name": name, "owner": user, "quota": quota.over(Quota::default()) });
+            let body =
+                json!({ "name": name, "owner": user, "quota": quota.over(Quota::default()) });
             screen.api.ask("POST", &buckets_path(&volume), Some(body)).await?;
             info(screen, &volume, &name).await
         }
@@ -79,9 +80,12 @@ pub(super) async fn run(screen: &Screen, command: BucketCommand) -> anyhow::Resu
             let [volume] = parts(&volume)?;
             let now_ms = clock::now_ms();
             screen
-                .show(&with_query(&buckets_path(&volume), &page.query()), |page: Page<NamespaceBucket>| {
-                    format!("{}{}", list_text(&page.items, now_ms), more(&page.next))
-                })
+                .show(
+                    &with_query(&buckets_path(&volume), &page.query()),
+                    |page: Page<NamespaceBucket>| {
+                        format!("{}{}", list_text(&page.items, now_ms), more(&page.next))
+                    },
+                )
                 .await
         }
         BucketCommand::Info { bucket } => {
@@ -164,8 +168,17 @@ fn info_text(bucket: &NamespaceBucket) -> String {
         ("owner", bucket.owner.0.clone()),
         ("created", time(bucket.created_ms)),
         ("objects", used(objects.to_string(), bucket.quota.count.map(|count| count.to_string()))),
-        ("space", used(size(bucket.used_bytes + bucket.hidden.upload_bytes), bucket.quota.bytes.map(size))),
-        ("replication", bucket.replication.map_or_else(|| "the cluster's default".to_owned(), replicas)),
+        (
+            "space",
+            used(
+                size(bucket.used_bytes + bucket.hidden.upload_bytes),
+                bucket.quota.bytes.map(size),
+            ),
+        ),
+        (
+            "replication",
+            bucket.replication.map_or_else(|| "the cluster's default".to_owned(), replicas),
+        ),
     ];
     for (name, count, bytes) in [
         ("older versions", hidden.noncurrent, Some(hidden.noncurrent_bytes)),
@@ -210,7 +223,8 @@ mod tests {
              photos  ann       3   1000  1.0 MiB      -  5 s ago  /sales/q1-2026\n"
         );
         assert!(
-            info_text(&bucket).ends_with("replication  the cluster's default\nlink to      /sales/q1-2026\n")
+            info_text(&bucket)
+                .ends_with("replication  the cluster's default\nlink to      /sales/q1-2026\n")
         );
     }
 }

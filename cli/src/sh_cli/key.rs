@@ -1,6 +1,8 @@
-//! `ferrozone sh key`: works with the keys of buckets that S3 sees, through S3 and as the root user.
+//! `ferrozone sh key`: works with the keys of buckets that S3 sees, through S3 and as the root
+//! user.
 //!
-//! A file is sent in one PUT. A fetched key appears as a complete file or not at all (`fresh_file`).
+//! A file is sent in one PUT. A fetched key appears as a complete file or not at all
+//! (`fresh_file`).
 //!
 //! Not here: multipart (use an S3 client for files over 5 GiB), other users, versions (`versions`).
 
@@ -14,7 +16,9 @@ use anyhow::{Context, bail};
 use clap::Subcommand;
 use futures_util::TryStreamExt;
 use jiff::Timestamp;
-use s3_client::{Config as S3Config, Endpoint, ListRequest, Payload, PayloadMode, S3Client, Secure};
+use s3_client::{
+    Config as S3Config, Endpoint, ListRequest, Payload, PayloadMode, S3Client, Secure,
+};
 use serde_json::json;
 use tokio_util::io::ReaderStream;
 use wire::names::S3_VOLUME;
@@ -89,8 +93,8 @@ pub(super) enum KeyCommand {
     },
     /// Bring back a deleted key, or all deleted keys with a prefix.
     ///
-    /// Each gets its newest version again. This copies no data and deletes nothing. A key whose versions were
-    /// all deleted for good cannot come back.
+    /// Each gets its newest version again. This copies no data and deletes nothing. A key whose
+    /// versions were all deleted for good cannot come back.
     Undelete {
         #[command(flatten)]
         place: PlaceArgs,
@@ -100,10 +104,10 @@ pub(super) enum KeyCommand {
     },
     /// Make a key, or all keys with a prefix, what they were at a time.
     ///
-    /// Keys that were changed or deleted since then get the version of that time again, and keys that did not
-    /// exist are deleted. This copies no data, and all versions are kept, so another restore can undo it. A
-    /// version that was deleted for good cannot come back: the key gets the next older one, or is deleted if
-    /// there is none.
+    /// Keys that were changed or deleted since then get the version of that time again, and keys
+    /// that did not exist are deleted. This copies no data, and all versions are kept, so another
+    /// restore can undo it. A version that was deleted for good cannot come back: the key gets the
+    /// next older one, or is deleted if there is none.
     Restore {
         #[command(flatten)]
         place: PlaceArgs,
@@ -128,7 +132,11 @@ pub(super) async fn run(reach: &ReachArgs, command: KeyCommand) -> anyhow::Resul
             let (bucket, key) = seen_key(&key)?;
             let head = client.head_object(&bucket, &key).await.map_err(refused)?;
             let header = |name: &str| {
-                head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+                head.headers
+                    .get(name)
+                    .and_then(|value| value.to_str().ok())
+                    .unwrap_or_default()
+                    .to_owned()
             };
             let length = head.length().unwrap_or(0);
             let etag = head.etag().unwrap_or_default().to_owned();
@@ -178,7 +186,8 @@ pub(super) async fn run(reach: &ReachArgs, command: KeyCommand) -> anyhow::Resul
     }
 }
 
-/// Returns a client of the gateway that the configuration or the data directory names. It acts as root.
+/// Returns a client of the gateway that the configuration or the data directory names. It acts as
+/// root.
 fn client(reach: &ReachArgs) -> anyhow::Result<S3Client> {
     let config = match &reach.config {
         Some(file) => Some(Config::load(Some(file), std::env::vars())?),
@@ -200,7 +209,8 @@ fn client(reach: &ReachArgs) -> anyhow::Result<S3Client> {
     let credentials = match &config {
         Some(config) => {
             let file = config.credentials_file();
-            read_json::<Credentials>(&file)?.with_context(|| format!("{} does not exist", file.display()))?
+            read_json::<Credentials>(&file)?
+                .with_context(|| format!("{} does not exist", file.display()))?
         }
         None => Endpoints::credentials(data_dir)?,
     };
@@ -217,7 +227,10 @@ fn client(reach: &ReachArgs) -> anyhow::Result<S3Client> {
     };
     Ok(S3Client::new(S3Config {
         secure,
-        credentials: Some(s3_client::Credentials::new(credentials.access_key, credentials.secret_key)),
+        credentials: Some(s3_client::Credentials::new(
+            credentials.access_key,
+            credentials.secret_key,
+        )),
         region,
         payload: PayloadMode::Unsigned,
         ..S3Config::new(endpoint)
@@ -240,8 +253,8 @@ fn refused(error: s3_client::Error) -> anyhow::Error {
 fn seen_bucket([volume, bucket]: [String; 2]) -> anyhow::Result<String> {
     if volume != S3_VOLUME {
         bail!(
-            "keys are reached through S3, which sees volume {S3_VOLUME} alone: make \"ferrozone sh bucket link \
-             /{volume}/{bucket} /{S3_VOLUME}/NAME\" first"
+            "keys are reached through S3, which sees volume {S3_VOLUME} alone: make \"ferrozone \
+             sh bucket link /{volume}/{bucket} /{S3_VOLUME}/NAME\" first"
         );
     }
     Ok(bucket)
@@ -260,8 +273,12 @@ async fn list(
     after: Option<String>,
     max: u32,
 ) -> anyhow::Result<()> {
-    let request =
-        ListRequest { prefix, start_after: after, max_keys: Some(max.min(1000)), ..ListRequest::default() };
+    let request = ListRequest {
+        prefix,
+        start_after: after,
+        max_keys: Some(max.min(1000)),
+        ..ListRequest::default()
+    };
     let mut pages = client.list_pages(bucket, request);
     let mut found = Vec::new();
     let mut is_cut = false;
@@ -296,8 +313,10 @@ async fn list(
 }
 
 async fn put(client: &S3Client, bucket: &str, key: &str, file: &Path) -> anyhow::Result<()> {
-    let opened = tokio::fs::File::open(file).await.with_context(|| format!("open {}", file.display()))?;
-    let length = opened.metadata().await.with_context(|| format!("look at {}", file.display()))?.len();
+    let opened =
+        tokio::fs::File::open(file).await.with_context(|| format!("open {}", file.display()))?;
+    let length =
+        opened.metadata().await.with_context(|| format!("look at {}", file.display()))?.len();
     if length > PUT_BYTES_MAX {
         bail!(
             "{} is longer than {}: use an S3 client, which sends it in parts",

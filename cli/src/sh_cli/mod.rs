@@ -1,8 +1,9 @@
-//! `ferrozone sh`: works with Ozone's namespace of volumes, buckets and keys, using the verbs of Ozone's shell.
+//! `ferrozone sh`: works with Ozone's namespace of volumes, buckets and keys, using the verbs of
+//! Ozone's shell.
 //!
-//! Addresses are those of Ozone's shell: `/volume`, `/volume/bucket`, `/volume/bucket/key`. Volumes and buckets go
-//! through the admin API. Keys go through S3 as the root user. S3 sees only the buckets of volume `s3v`, so others must
-//! be linked there first, and the command says so.
+//! Addresses are those of Ozone's shell: `/volume`, `/volume/bucket`, `/volume/bucket/key`. Volumes
+//! and buckets go through the admin API. Keys go through S3 as the root user. S3 sees only the
+//! buckets of volume `s3v`, so others must be linked there first, and the command says so.
 //!
 //! Not here: rename (S3 and OM have none), access control lists, snapshots.
 
@@ -162,7 +163,8 @@ mod tests {
         let current = Quota { bytes: Some(5), count: Some(7) };
         let given = QuotaArgs { space_quota: Some(Size(9)), namespace_quota: None };
         assert_eq!(given.over(current), Quota { bytes: Some(9), count: Some(7) });
-        let clear = |space_quota, namespace_quota| ClearArgs { space_quota, namespace_quota }.from(current);
+        let clear =
+            |space_quota, namespace_quota| ClearArgs { space_quota, namespace_quota }.from(current);
         assert_eq!(clear(false, false), Quota::default());
         assert_eq!(clear(true, false), Quota { bytes: None, count: Some(7) });
     }

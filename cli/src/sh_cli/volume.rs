@@ -72,7 +72,8 @@ pub(super) async fn run(screen: &Screen, command: VolumeCommand) -> anyhow::Resu
     match command {
         VolumeCommand::Create { volume, user, quota } => {
             let [name] = parts(&volume)?;
-            let body = json!({ "name": name, "owner": user, "quota": quota.over(Default::default()) });
+            let body =
+                json!({ "name": name, "owner": user, "quota": quota.over(Default::default()) });
             screen.api.ask("POST", "/api/v1/volumes", Some(body)).await?;
             info(screen, &name).await
         }
@@ -158,7 +159,10 @@ fn info_text(volume: &VolumeInfo) -> String {
         ("volume", volume.name.clone()),
         ("owner", volume.owner.0.clone()),
         ("created", time(volume.created_ms)),
-        ("buckets", used(volume.buckets.to_string(), volume.quota.count.map(|count| count.to_string()))),
+        (
+            "buckets",
+            used(volume.buckets.to_string(), volume.quota.count.map(|count| count.to_string())),
+        ),
         ("space", used(size(volume.used_bytes), volume.quota.bytes.map(size))),
     ])
 }
@@ -187,8 +191,8 @@ mod tests {
         );
         assert_eq!(
             info_text(&volume),
-            "volume   sales\nowner    0123456789abcdef0123456789abcdef\ncreated  1970-01-01 00:00:00 UTC\n\
-             buckets  12, no bound\nspace    1.0 GiB of 1.0 TiB\n"
+            "volume   sales\nowner    0123456789abcdef0123456789abcdef\ncreated  1970-01-01 \
+             00:00:00 UTC\nbuckets  12, no bound\nspace    1.0 GiB of 1.0 TiB\n"
         );
     }
 }

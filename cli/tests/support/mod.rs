@@ -1,4 +1,5 @@
-//! Real servers on loopback for tests of the command line. They start on free ports and are killed when dropped.
+//! Real servers on loopback for tests of the command line. They start on free ports and are killed
+//! when dropped.
 
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
@@ -162,7 +163,8 @@ impl Said {
     }
 }
 
-/// A cluster made by `cluster init`. Each node has its own address, so that names read like those of hosts.
+/// A cluster made by `cluster init`. Each node has its own address, so that names read like those
+/// of hosts.
 pub(crate) struct Cluster {
     pub(crate) dir: TempDir,
     pub(crate) hosts: Vec<String>,
@@ -170,7 +172,8 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Makes the files of a cluster with this number of nodes. `arguments` are added to `cluster init`.
+    /// Makes the files of a cluster with this number of nodes. `arguments` are added to
+    /// `cluster init`.
     pub(crate) fn make(nodes: usize, arguments: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let hosts = free_hosts(nodes);
@@ -197,7 +200,8 @@ impl Cluster {
         // The file of an earlier start would make tests believe that this server is ready.
         let _ = std::fs::remove_file(self.file(node, "data/endpoints.json"));
         let config = self.file(node, "node.toml").display().to_string();
-        let server = Server::start(&self.dir.path().join(format!("{node}.log")), &["--config", &config]);
+        let server =
+            Server::start(&self.dir.path().join(format!("{node}.log")), &["--config", &config]);
         self.servers.push((node.to_owned(), server));
         &mut self.servers.last_mut().unwrap().1
     }
@@ -215,8 +219,12 @@ impl Cluster {
     /// Waits until a node serves.
     pub(crate) fn wait_ready(&mut self, node: &str) {
         let file = self.file(node, "data/endpoints.json");
-        let server =
-            self.servers.iter_mut().find(|(name, _)| name == node).map(|(_, server)| server).unwrap();
+        let server = self
+            .servers
+            .iter_mut()
+            .find(|(name, _)| name == node)
+            .map(|(_, server)| server)
+            .unwrap();
         wait_until(&format!("{node} ready"), || {
             assert_eq!(server.ended(), None, "{}", server.said());
             file.exists().then_some(())
@@ -236,7 +244,8 @@ impl Cluster {
     }
 }
 
-/// Returns loopback addresses whose ports 9000 to 9002 are free. All addresses of 127/8 are loopback.
+/// Returns loopback addresses whose ports 9000 to 9002 are free. All addresses of 127/8 are
+/// loopback.
 pub(crate) fn free_hosts(count: usize) -> Vec<String> {
     let id = std::process::id();
     let mut hosts = Vec::new();

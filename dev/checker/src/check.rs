@@ -1,7 +1,8 @@
 //! Decides whether a history could have come from one correct store.
 //!
-//! Every write reports the Raft index at which it took place, and every read the index as of which it was answered: its
-//! *witness*. So the order of all operations is known and need not be searched for. What is checked:
+//! Every write reports the Raft index at which it took place, and every read the index as of which
+//! it was answered: its *witness*. So the order of all operations is known and need not be searched
+//! for. What is checked:
 //!
 //! ```text
 //!   order   an operation that began after an answer has no lower index than that answer; so a read sees earlier writes
@@ -10,7 +11,8 @@
 //!   winner  a conditional write took place only if its condition held just below its index
 //! ```
 //!
-//! A write without an answer has an index only if it was read. Otherwise it explains only absence (a lost deletion).
+//! A write without an answer has an index only if it was read. Otherwise it explains only absence
+//! (a lost deletion).
 //!
 //! Not here: keys of versioned buckets (`versions`), what is on disks at the end (`audit`).
 
@@ -45,8 +47,12 @@ fn told(placed: Option<Placed>) -> String {
 
 /// Checks a history. Returns what is wrong with it, or an empty list.
 pub fn check(history: &History) -> Vec<String> {
-    let mut checker =
-        Checker { history, writes: BTreeMap::new(), lost_deletes: BTreeMap::new(), wrong: Vec::new() };
+    let mut checker = Checker {
+        history,
+        writes: BTreeMap::new(),
+        lost_deletes: BTreeMap::new(),
+        wrong: Vec::new(),
+    };
     checker.place();
     checker.check_order();
     for op in &history.ops {
@@ -71,7 +77,10 @@ impl Checker<'_> {
         let mut places: BTreeMap<(KeyIndex, u64), Placed> = BTreeMap::new();
         for op in &self.history.ops {
             match (&op.ask, &op.answer) {
-                (Ask::Put { key, .. } | Ask::Copy { to: key, .. }, Answer::Written { index, content }) => {
+                (
+                    Ask::Put { key, .. } | Ask::Copy { to: key, .. },
+                    Answer::Written { index, content },
+                ) => {
                     let placed = Placed { index: *index, content: Some(*content), op: op.id };
                     if let Some(other) = places.insert((*key, *index), placed)
                         && other.content != placed.content
@@ -82,7 +91,8 @@ impl Checker<'_> {
                     }
                 }
                 (Ask::Delete { key }, Answer::Deleted { index }) => {
-                    places.insert((*key, *index), Placed { index: *index, content: None, op: op.id });
+                    places
+                        .insert((*key, *index), Placed { index: *index, content: None, op: op.id });
                 }
                 (Ask::Delete { key }, Answer::Unknown) => {
                     self.lost_deletes.entry(*key).or_default().push(op.begun);
@@ -92,13 +102,16 @@ impl Checker<'_> {
         }
         // A read reveals the index of a write whose answer was lost.
         for op in &self.history.ops {
-            if let (Ask::Get { key }, Answer::Found { content, version, .. }) = (&op.ask, &op.answer) {
+            if let (Ask::Get { key }, Answer::Found { content, version, .. }) =
+                (&op.ask, &op.answer)
+            {
                 let placed = Placed { index: *version, content: Some(*content), op: *content };
                 let known = places.entry((*key, *version)).or_insert_with(|| {
                     if !self.may_have_written(*key, *content) {
                         self.wrong.push(format!(
-                            "op {} reads body {content} as version {version} of key {key}: everybody who may have \
-                             written it there was told otherwise, op {content} {:?}",
+                            "op {} reads body {content} as version {version} of key {key}: \
+                             everybody who may have written it there was told otherwise, op \
+                             {content} {:?}",
                             op.id, self.history.ops[*content as usize].answer
                         ));
                     }
@@ -106,7 +119,8 @@ impl Checker<'_> {
                 });
                 if known.content != Some(*content) {
                     self.wrong.push(format!(
-                        "op {} reads body {content} as version {version} of key {key}, which was {}",
+                        "op {} reads body {content} as version {version} of key {key}, which was \
+                         {}",
                         op.id,
                         told(Some(*known))
                     ));
@@ -128,7 +142,8 @@ impl Checker<'_> {
         self.history.ops.iter().any(|op| op.answer == Answer::Unknown && writes(op))
     }
 
-    /// Compares real time with the order of indexes. One sweep over the events keeps the highest answered index.
+    /// Compares real time with the order of indexes. One sweep over the events keeps the highest
+    /// answered index.
     fn check_order(&mut self) {
         enum Event {
             Begin(OpId, u64, bool),
@@ -160,7 +175,8 @@ impl Checker<'_> {
                     if index < highest || (is_write && index == highest && highest > 0) {
                         let what = if is_write { "took place" } else { "read as of" };
                         self.wrong.push(format!(
-                            "op {id} {what} index {index} though index {highest} had been answered before it began: {:?}",
+                            "op {id} {what} index {index} though index {highest} had been \
+                             answered before it began: {:?}",
                             self.history.ops[id as usize]
                         ));
                     }
@@ -196,18 +212,21 @@ impl Checker<'_> {
         match last {
             Some(last) if last.index == version && last.content == Some(content) => {}
             _ => self.wrong.push(format!(
-                "op {} read body {content} of version {version} as of {as_of}, but key {key} held {} then",
+                "op {} read body {content} of version {version} as of {as_of}, but key {key} \
+                 held {} then",
                 op.id,
                 told(last)
             )),
         }
     }
 
-    /// Checks that the key was absent at some point during the call, because absence carries no index.
+    /// Checks that the key was absent at some point during the call, because absence carries no
+    /// index.
     fn check_absent(&mut self, op: &Op, key: KeyIndex) {
         let (low, high) = self.span(op);
         let writes = self.writes.get(&key);
-        let was_absent_at = |index: u64| last_at(writes, index).is_none_or(|last| last.content.is_none());
+        let was_absent_at =
+            |index: u64| last_at(writes, index).is_none_or(|last| last.content.is_none());
         let changes = writes
             .into_iter()
             .flatten()
@@ -216,12 +235,15 @@ impl Checker<'_> {
         if was_absent_at(low) || changes.clone().any(was_absent_at) {
             return;
         }
-        let lost =
-            self.lost_deletes.get(&key).is_some_and(|begun| begun.iter().any(|begun| *begun < op.ended));
+        let lost = self
+            .lost_deletes
+            .get(&key)
+            .is_some_and(|begun| begun.iter().any(|begun| *begun < op.ended));
         if !lost {
             let last = last_at(writes, low);
             self.wrong.push(format!(
-                "op {} found key {key} absent between indexes {low} and {high}, but it held {} all the time",
+                "op {} found key {key} absent between indexes {low} and {high}, but it held {} \
+                 all the time",
                 op.id,
                 told(last)
             ));
@@ -237,7 +259,8 @@ impl Checker<'_> {
                 low = low.max(index);
             }
             if other.begun > op.ended {
-                // What began after the end has a later index if it wrote, and at least the same index if it read.
+                // What began after the end has a later index if it wrote, and at least the same
+                // index if it read.
                 high = high.min(if is_write { index - 1 } else { index });
             }
         }
@@ -247,13 +270,18 @@ impl Checker<'_> {
     fn check_condition(&mut self, op: &Op, key: KeyIndex, condition: Condition, index: u64) {
         let before = last_at(self.writes.get(&key), index - 1);
         let present = before.and_then(|before| before.content);
-        let lost_delete =
-            self.lost_deletes.get(&key).is_some_and(|begun| begun.iter().any(|begun| *begun < op.ended));
+        let lost_delete = self
+            .lost_deletes
+            .get(&key)
+            .is_some_and(|begun| begun.iter().any(|begun| *begun < op.ended));
         let holds = match condition {
             Condition::None => true,
             Condition::IfAbsent => present.is_none() || lost_delete,
-            // A write without an answer may have come between. Refusals and listings show it, but not its index.
-            Condition::IfMatch(wanted) => present == Some(wanted) || self.may_have_written(key, wanted),
+            // A write without an answer may have come between. Refusals and listings show it, but
+            // not its index.
+            Condition::IfMatch(wanted) => {
+                present == Some(wanted) || self.may_have_written(key, wanted)
+            }
         };
         if !holds {
             self.wrong.push(format!(
@@ -270,8 +298,8 @@ impl Checker<'_> {
             self.wrong.push(format!("op {} lists a key twice: {:?}", op.id, page.keys));
         }
         for (key, writes) in &self.writes {
-            let is_covered =
-                page.after.is_none_or(|after| *key > after) && page.until.is_none_or(|until| *key <= until);
+            let is_covered = page.after.is_none_or(|after| *key > after)
+                && page.until.is_none_or(|until| *key <= until);
             if !is_covered {
                 continue;
             }
@@ -281,7 +309,8 @@ impl Checker<'_> {
             if expected == found {
                 continue;
             }
-            // Unanswered operations have no index: a write that only the listing shows, or a deletion.
+            // Unanswered operations have no index: a write that only the listing shows, or a
+            // deletion.
             let by_lost_write = found.is_some_and(|content| self.may_have_written(*key, content));
             let by_lost_delete = found.is_none()
                 && self

@@ -1,7 +1,8 @@
 //! What clients asked, what they were answered, and when. The checker uses nothing else.
 //!
-//! Order is a count of events. One operation comes before another in real time if it was answered before the other one
-//! began. Bodies and ETags are computed from the operation's number, so they identify their writer.
+//! Order is a count of events. One operation comes before another in real time if it was answered
+//! before the other one began. Bodies and ETags are computed from the operation's number, so they
+//! identify their writer.
 //!
 //! Not here: whether it makes sense (`checker`).
 
@@ -45,7 +46,8 @@ pub enum Look {
     Get,
     /// GetObject of this version.
     GetVersion(VersionName),
-    /// ListObjectsV2. Must show the content of the same version as `Get`, but does not tell its name.
+    /// ListObjectsV2. Must show the content of the same version as `Get`, but does not tell its
+    /// name.
     List,
     /// ListObjectVersions: all versions, the newest first.
     ListVersions,
@@ -303,7 +305,8 @@ pub fn body_of(id: OpId, bytes: u64) -> Bytes {
     let mut state = id.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ bytes;
     while body.len() < bytes as usize {
         body.put_u64_le(state);
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        state =
+            state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     }
     body.truncate(bytes as usize);
     body.freeze()

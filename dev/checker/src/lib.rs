@@ -1,6 +1,7 @@
 //! Decides whether the answers that a cluster's clients got could have come from one correct store.
 //!
-//! The simulator and the chaos tests on real processes write the same history and are judged by the same rules.
+//! The simulator and the chaos tests on real processes write the same history and are judged by the
+//! same rules.
 //!
 //! | file | what |
 //! | --- | --- |
@@ -15,6 +16,6 @@ mod history;
 
 pub use check::check;
 pub use history::{
-    Answer, Ask, Condition, History, KeyIndex, Lock, Look, Op, OpId, Page, Version, body_of, etag_of,
-    upload_etag_of,
+    Answer, Ask, Condition, History, KeyIndex, Lock, Look, Op, OpId, Page, Version, body_of,
+    etag_of, upload_etag_of,
 };

@@ -10,9 +10,9 @@
 //!   whole       every block in the table can be read from every VALID replica; damaged replicas are replaced (G2)
 //! ```
 //!
-//! Some things must hold all the time and are watched during the load. Datanodes obey no orders for other generations
-//! of a replica. Terms and votes never go back. In a gentle run no replica is left out. A read-back finds
-//! only the damage that was done on purpose.
+//! Some things must hold all the time and are watched during the load. Datanodes obey no orders for
+//! other generations of a replica. Terms and votes never go back. In a gentle run no replica is
+//! left out. A read-back finds only the damage that was done on purpose.
 //!
 //! Not here: the answers given during the load (crate `checker`).
 
@@ -34,11 +34,13 @@ use crate::gateway::Manner;
 use crate::run::Run;
 use crate::workload::perform;
 
-/// How soon after the last fault gateways must serve again (A1; elections, sessions, registrations).
+/// How soon after the last fault gateways must serve again (A1; elections, sessions,
+/// registrations).
 const SERVE_AGAIN: Duration = Duration::from_secs(30);
 /// How soon all state machines must be at the same index.
 const LEVEL_WITHIN: Duration = Duration::from_secs(60);
-/// How soon redundancy and space must be restored, after deaths, delays, copies, expired loans and grace.
+/// How soon redundancy and space must be restored, after deaths, delays, copies, expired loans and
+/// grace.
 const WHOLE_WITHIN: Duration = Duration::from_secs(40 * 60);
 /// How often a condition is checked.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
@@ -60,7 +62,8 @@ pub(crate) async fn audit(run: &Rc<Run>) {
     run.trace.line("audited".to_owned());
 }
 
-/// Repeats `look` until it finds nothing wrong. If that takes longer than `limit`, it is a violation.
+/// Repeats `look` until it finds nothing wrong. If that takes longer than `limit`, it is a
+/// violation.
 async fn within<F>(run: &Rc<Run>, what: &str, limit: Duration, look: impl Fn(Rc<Run>) -> F)
 where
     F: Future<Output = Result<(), String>>,
@@ -96,7 +99,8 @@ async fn serves(run: &Rc<Run>) {
             }
             if run.world.elapsed_ms() - begun_ms > SERVE_AGAIN.as_millis() as u64 {
                 run.violation(format!(
-                    "gateway {index} takes no write {SERVE_AGAIN:?} after the last fault: {answer:?}"
+                    "gateway {index} takes no write {SERVE_AGAIN:?} after the last fault: \
+                     {answer:?}"
                 ));
                 break;
             }
@@ -152,16 +156,21 @@ async fn level(run: Rc<Run>) -> Result<(), String> {
             infos.push(info?);
         }
         let metas = run.cluster.metas();
-        let wanted: Vec<Option<u64>> =
-            metas.into_iter().map(|index| run.cluster.member(index).map(|member| member.raft_id)).collect();
+        let wanted: Vec<Option<u64>> = metas
+            .into_iter()
+            .map(|index| run.cluster.member(index).map(|member| member.raft_id))
+            .collect();
         for info in &infos {
             let is_voter = |raft_id: &Option<u64>| {
-                info.members
-                    .iter()
-                    .any(|known| known.role == MemberRole::Voter && Some(known.member.raft_id) == *raft_id)
+                info.members.iter().any(|known| {
+                    known.role == MemberRole::Voter && Some(known.member.raft_id) == *raft_id
+                })
             };
             if info.members.len() != wanted.len() || !wanted.iter().all(is_voter) {
-                return Err(format!("{group} has other members than {wanted:?}: {:?}", info.members));
+                return Err(format!(
+                    "{group} has other members than {wanted:?}: {:?}",
+                    info.members
+                ));
             }
         }
         let Some(first) = infos.first() else { continue };
@@ -185,7 +194,8 @@ async fn containers(run: &Run) -> Result<Vec<ContainerDetails>, String> {
     let mut all: Vec<ContainerDetails> = Vec::new();
     loop {
         let after = all.last().map_or(ContainerId(0), |last| last.container);
-        let request = ListContainers { after, max: PAGE_MAX, state: None, datanode: None, health: None };
+        let request =
+            ListContainers { after, max: PAGE_MAX, state: None, datanode: None, health: None };
         let page = call_scm(&*scm, request).await.map_err(|error| error.to_string())?;
         let is_last = page.len() < PAGE_MAX as usize;
         all.extend(page);
@@ -212,7 +222,8 @@ async fn redundancy(run: Rc<Run>) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the blocks of a container in the block table, and one that no key or upload names, if there is one.
+/// Returns the blocks of a container in the block table, and one that no key or upload names, if
+/// there is one.
 async fn owned(run: &Run, container: ContainerId) -> Result<Owned, String> {
     let om = run.cluster.om();
     let mut owned = Owned::default();
@@ -242,8 +253,8 @@ struct Owned {
     orphan: Option<LocalId>,
 }
 
-/// Checks that every replica holds as many blocks as the block table names, that every block belongs to a key or
-/// upload, and that datanodes have no files of other containers.
+/// Checks that every replica holds as many blocks as the block table names, that every block
+/// belongs to a key or upload, and that datanodes have no files of other containers.
 async fn space(run: Rc<Run>) -> Result<(), String> {
     let mut counted: BTreeSet<(DatanodeId, ContainerId)> = BTreeSet::new();
     for container in containers(&run).await? {
@@ -254,7 +265,9 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
         if let Some(local) = orphan {
             return Err(format!("block {local} of container {} is nobody's", container.container));
         }
-        counted.extend(container.replicas.iter().map(|replica| (replica.datanode, container.container)));
+        counted.extend(
+            container.replicas.iter().map(|replica| (replica.datanode, container.container)),
+        );
         for replica in &container.replicas {
             if replica.state == "valid" && replica.block_count != owned.len() as u64 {
                 return Err(format!(
@@ -268,7 +281,9 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
         }
     }
     for index in run.cluster.datanodes() {
-        let Some(datanode) = run.cluster.datanode(index).map(|datanode| datanode.id()) else { continue };
+        let Some(datanode) = run.cluster.datanode(index).map(|datanode| datanode.id()) else {
+            continue;
+        };
         for container in run.cluster.container_files(index) {
             if !counted.contains(&(datanode, container)) {
                 return Err(format!(
@@ -280,8 +295,9 @@ async fn space(run: Rc<Run>) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that every VALID replica returns every block unchanged. One that was damaged on purpose is reported when it
-/// is read, and must be replaced in time. Any other damage is a violation at once.
+/// Checks that every VALID replica returns every block unchanged. One that was damaged on purpose
+/// is reported when it is read, and must be replaced in time. Any other damage is a violation at
+/// once.
 async fn whole(run: Rc<Run>) -> Result<(), String> {
     let nodes: BTreeMap<DatanodeId, NodeIndex> = run
         .cluster
@@ -300,13 +316,17 @@ async fn whole(run: Rc<Run>) -> Result<(), String> {
             let Some(datanode) = run.cluster.datanode(index) else { continue };
             for (local, length) in &owned {
                 let block = BlockId { container: container.container, local: *local };
-                let read = node::enter(Some(index), || datanode.read_back(block, replica.generation));
+                let read =
+                    node::enter(Some(index), || datanode.read_back(block, replica.generation));
                 let wrong = match read {
                     Ok(read) if read == *length => continue,
                     Ok(read) => format!("it has {read} bytes, not {length}"),
                     Err(failure) => failure.to_string(),
                 };
-                let what = format!("block {block} on node {index}, life {:?}: {wrong}", replica.generation);
+                let what = format!(
+                    "block {block} on node {index}, life {:?}: {wrong}",
+                    replica.generation
+                );
                 if run.cluster.is_rotten(index, container.container, replica.generation) {
                     waiting = Err(what);
                     break;
@@ -322,8 +342,8 @@ async fn whole(run: Rc<Run>) -> Result<(), String> {
     }
 }
 
-/// Watches what read-backs find. Repair replaces a VALID replica that a bug has left incomplete, so [`whole`] would
-/// come too late to see it.
+/// Watches what read-backs find. Repair replaces a VALID replica that a bug has left incomplete, so
+/// [`whole`] would come too late to see it.
 pub(crate) async fn watch_read_backs(run: Rc<Run>) {
     while !run.has_failed() {
         tokio::time::sleep(TERM_INTERVAL).await;
@@ -338,7 +358,8 @@ pub(crate) async fn watch_read_backs(run: Rc<Run>) {
     }
 }
 
-/// Returns a block that a VALID replica could not read although it is still live and nobody damaged it.
+/// Returns a block that a VALID replica could not read although it is still live and nobody damaged
+/// it.
 async fn broken_promise(run: &Run, index: NodeIndex, answer: &BlocksReadBack) -> Option<LocalId> {
     let all = containers(run).await.ok()?;
     let container = all.iter().find(|details| details.container == answer.container)?;
@@ -367,7 +388,8 @@ struct Said {
     vote: u64,
 }
 
-/// Watches that no term goes back, no vote changes within its term, and no term has two leaders (R2, R3).
+/// Watches that no term goes back, no vote changes within its term, and no term has two leaders
+/// (R2, R3).
 pub(crate) async fn watch_terms(run: Rc<Run>) {
     // By Raft id, because a node that comes back with empty disks is another member.
     let mut said: BTreeMap<(&str, u64), Said> = BTreeMap::new();
@@ -379,10 +401,12 @@ pub(crate) async fn watch_terms(run: Rc<Run>) {
                 let Some(info) = run.cluster.group_of(group, index).await else { continue };
                 let now = Said { term: info.term, vote: info.vote };
                 if let Some(before) = said.insert((group, info.raft_id), now) {
-                    let is_changed = now.term == before.term && before.vote != 0 && now.vote != before.vote;
+                    let is_changed =
+                        now.term == before.term && before.vote != 0 && now.vote != before.vote;
                     if now.term < before.term || is_changed {
                         run.violation(format!(
-                            "{group} of node {index} was in term {} and had voted for {}, and is in term {} and has voted for {}",
+                            "{group} of node {index} was in term {} and had voted for {}, and is \
+                             in term {} and has voted for {}",
                             before.term, before.vote, now.term, now.vote
                         ));
                     }
@@ -409,7 +433,9 @@ pub(crate) async fn watch_gently(run: Rc<Run>) {
         // Without an answer there is nothing to check.
         let Ok(all) = containers(&run).await else { continue };
         for container in all {
-            if let Some(replica) = container.replicas.iter().find(|replica| replica.state == "invalid") {
+            if let Some(replica) =
+                container.replicas.iter().find(|replica| replica.state == "invalid")
+            {
                 run.violation(format!(
                     "a replica was left out though no node failed: {replica:?} of {container:?}"
                 ));

@@ -7,8 +7,9 @@
 //!   0                  the operator and the clients, outside
 //! ```
 //!
-//! A node runs the program's own roles over simulated disks and a simulated network. When it ends, its tasks are never
-//! polled again and nothing is shut down in order. If it lost power, its disks lose what was not synced.
+//! A node runs the program's own roles over simulated disks and a simulated network. When it ends,
+//! its tasks are never polled again and nothing is shut down in order. If it lost power, its disks
+//! lose what was not synced.
 //!
 //! Not here: when nodes end (`faults`), how they talk (`services`).
 
@@ -69,7 +70,8 @@ const GROWTH_STEP: u64 = 1 << 20;
 /// Milliseconds for which unfinished blocks may delay the sealing of a closing container.
 const CLOSING_PATIENCE_MS: u64 = 20_000;
 const RESERVE_BYTES: u64 = 4 << 20;
-/// Longer than a gateway uses a loan. What a gateway failed to give back is reclaimed before the audit ends.
+/// Longer than a gateway uses a loan. What a gateway failed to give back is reclaimed before the
+/// audit ends.
 const OPEN_KEY_EXPIRE_MS: u64 = 26 * 60_000;
 const OPEN_KEY_SCAN_MS: u64 = 30_000;
 /// The length of a day in lifecycle rules.
@@ -80,9 +82,11 @@ const RAFT_ID_STEP: u64 = 100;
 pub(crate) const SKEW_MS_MAX: i64 = 5000;
 /// Page size of a container file. It is also what a power cut keeps or loses as a whole.
 const PAGE_BYTES: usize = PAGE as usize;
-/// Number of bytes damaged at once in a copy. With this many, some belong to blocks that exist until the end.
+/// Number of bytes damaged at once in a copy. With this many, some belong to blocks that exist
+/// until the end.
 const COPY_ROTS: usize = 10;
-/// Capacity of a disk that is made full. Even an empty disk has then too little space for anything to grow.
+/// Capacity of a disk that is made full. Even an empty disk has then too little space for anything
+/// to grow.
 const FULL_DISK_BYTES: u64 = 1 << 20;
 
 /// How a node ends.
@@ -94,8 +98,8 @@ pub(crate) enum End {
     PowerLost,
 }
 
-/// Settings of the nodes, drawn anew for every seed. Times are short and sizes small, so that repairs, reclaims and
-/// ended sessions happen within a run.
+/// Settings of the nodes, drawn anew for every seed. Times are short and sizes small, so that
+/// repairs, reclaims and ended sessions happen within a run.
 #[derive(Debug, Clone)]
 pub(crate) struct Knobs {
     log_segment_bytes: u64,
@@ -108,7 +112,8 @@ pub(crate) struct Knobs {
     /// A datanode that has been silent for this long is dead.
     pub(crate) dead_silence_ms: u64,
     pub(crate) delete_grace_ms: u64,
-    /// A gateway that has been silent for this long has lost its session. Sessions are renewed every minute.
+    /// A gateway that has been silent for this long has lost its session. Sessions are renewed
+    /// every minute.
     pub(crate) session_silence_ms: u64,
 }
 
@@ -137,7 +142,8 @@ impl Knobs {
         self.dead_silence_ms + self.repair_delay_ms
     }
 
-    /// Returns how long a reader can use a block list and still find every block, whatever the error of the clocks.
+    /// Returns how long a reader can use a block list and still find every block, whatever the
+    /// error of the clocks.
     pub(crate) fn readable_ms(&self) -> u64 {
         self.delete_grace_ms - 2 * SKEW_MS_MAX as u64 - 2000
     }
@@ -266,19 +272,22 @@ impl Cluster {
         self.registry.of(index)?.datanode
     }
 
-    /// Returns the node that leads a group. If several claim to lead, the highest term wins. Bypasses the network.
+    /// Returns the node that leads a group. If several claim to lead, the highest term wins.
+    /// Bypasses the network.
     pub(crate) async fn leader(&self, group: &str) -> Option<NodeIndex> {
         let mut highest = None;
         for index in self.metas() {
             let Some(info) = self.group_of(group, index).await else { continue };
-            if info.leader == Some(info.raft_id) && highest.is_none_or(|(term, _)| term < info.term) {
+            if info.leader == Some(info.raft_id) && highest.is_none_or(|(term, _)| term < info.term)
+            {
                 highest = Some((info.term, index));
             }
         }
         highest.map(|(_, index)| index)
     }
 
-    /// Returns a group as the replica on a node sees it. Bypasses the network. None if the node is down or hangs.
+    /// Returns a group as the replica on a node sees it. Bypasses the network. None if the node is
+    /// down or hangs.
     pub(crate) async fn group_of(&self, group: &str, index: NodeIndex) -> Option<GroupInfo> {
         let services = self.registry.of(index)?;
         let is_om = group == "om";
@@ -336,7 +345,8 @@ impl Cluster {
     }
 
     fn datanodes_from(&self, from: NodeIndex) -> Arc<Datanodes> {
-        let (network, registry, orders) = (self.network.clone(), self.registry.clone(), self.orders.clone());
+        let (network, registry, orders) =
+            (self.network.clone(), self.registry.clone(), self.orders.clone());
         Arc::new(Datanodes::new(Box::new(move |address: &DatanodeAddress| {
             let to = address.address.as_ref().map_or(NodeIndex::MAX, index_of);
             let (network, registry, orders) = (network.clone(), registry.clone(), orders.clone());
@@ -367,7 +377,8 @@ impl Cluster {
         self.bury(index);
     }
 
-    /// Records that a node has aborted. Its failed disk may lose unsynced data, as in a power cut: `toss` decides.
+    /// Records that a node has aborted. Its failed disk may lose unsynced data, as in a power cut:
+    /// `toss` decides.
     pub(crate) fn note_aborted(&self, _run: &Rc<Run>, index: NodeIndex, _why: &str, toss: u64) {
         self.wanted.borrow_mut().insert(index, false);
         node::kill(index);
@@ -382,9 +393,12 @@ impl Cluster {
         self.members.borrow().get(&index).cloned()
     }
 
-    /// Takes a meta node's disks away. Its next process must be added to the groups again, as a new member.
+    /// Takes a meta node's disks away. Its next process must be added to the groups again, as a new
+    /// member.
     pub(crate) fn wipe_meta(&self, run: &Rc<Run>, index: NodeIndex, toss: u64) {
-        let Some(raft_id) = self.member(index).map(|member| member.raft_id + RAFT_ID_STEP) else { return };
+        let Some(raft_id) = self.member(index).map(|member| member.raft_id + RAFT_ID_STEP) else {
+            return;
+        };
         self.end(index, End::Killed, toss);
         self.trace.line(format!("node {index} has lost its disks, and comes back as {raft_id}"));
         let disks = vec![SimulatedDisk::new(META_DISK_BYTES), SimulatedDisk::new(META_DISK_BYTES)];
@@ -392,10 +406,12 @@ impl Cluster {
         self.members.borrow_mut().insert(index, member_of(index, raft_id, run.seed));
     }
 
-    /// Ends datanodes that have taken a disk out of service, as an operator does who replaces a cable.
+    /// Ends datanodes that have taken a disk out of service, as an operator does who replaces a
+    /// cable.
     pub(crate) fn end_broken(&self, run: &Rc<Run>) {
         for index in self.datanodes() {
-            let disks = self.datanode(index).map(|datanode| datanode.report().0).unwrap_or_default();
+            let disks =
+                self.datanode(index).map(|datanode| datanode.report().0).unwrap_or_default();
             if disks.iter().any(|disk| disk.is_failed) {
                 self.end(index, End::Killed, run.seed);
             }
@@ -470,7 +486,10 @@ impl Cluster {
     }
 
     /// Opens the roles of a node.
-    fn open(&self, index: NodeIndex) -> impl Future<Output = Result<Started, Failure>> + Send + 'static {
+    fn open(
+        &self,
+        index: NodeIndex,
+    ) -> impl Future<Output = Result<Started, Failure>> + Send + 'static {
         let disks = self.disks.borrow().get(&index).cloned().unwrap_or_default();
         let (om, scm) = (self.om_from(index), self.scm_from(index));
         let datanodes = self.datanodes_from(index);
@@ -485,8 +504,12 @@ impl Cluster {
         });
         async move {
             match index {
-                META_FIRST..DATANODE_FIRST => open_meta(disks, &knobs, member, founders, peers, scm).await,
-                DATANODE_FIRST..GATEWAY_FIRST => open_datanode(index, disks, &knobs, datanodes, scm).await,
+                META_FIRST..DATANODE_FIRST => {
+                    open_meta(disks, &knobs, member, founders, peers, scm).await
+                }
+                DATANODE_FIRST..GATEWAY_FIRST => {
+                    open_datanode(index, disks, &knobs, datanodes, scm).await
+                }
                 _ => open_gateway(om, datanodes, history, knobs.readable_ms()).await,
             }
         }
@@ -499,8 +522,9 @@ impl Cluster {
         while self.world.elapsed_ms() - begun_ms < limit.as_millis() as u64 {
             tokio::time::sleep(Duration::from_millis(500)).await;
             for (index, gateway) in self.gateways() {
-                let made =
-                    node::enter(Some(index), || task::spawn(async move { gateway.create_bucket().await }));
+                let made = node::enter(Some(index), || {
+                    task::spawn(async move { gateway.create_bucket().await })
+                });
                 match made.await {
                     Ok(Ok(())) => return Ok(()),
                     Ok(Err(error)) => why = error.to_string(),
@@ -528,7 +552,8 @@ impl Cluster {
         }
     }
 
-    /// Returns the deletions that datanodes did although they were ordered for another generation of the replica.
+    /// Returns the deletions that datanodes did although they were ordered for another generation
+    /// of the replica.
     pub(crate) fn orders_obeyed_wrongly(&self) -> Vec<String> {
         self.orders.take_wrong()
     }
@@ -543,13 +568,17 @@ impl Cluster {
         for (index, disks) in &*self.disks.borrow() {
             for disk in disks {
                 disk.set_faults(Faults::default());
-                disk.set_capacity(if *index < DATANODE_FIRST { META_DISK_BYTES } else { DATA_DISK_BYTES });
+                disk.set_capacity(if *index < DATANODE_FIRST {
+                    META_DISK_BYTES
+                } else {
+                    DATA_DISK_BYTES
+                });
             }
         }
     }
 
-    /// Flips bits in a container file. Only on the first datanode, so that no container has two damaged replicas.
-    /// Containers with a single replica are spared.
+    /// Flips bits in a container file. Only on the first datanode, so that no container has two
+    /// damaged replicas. Containers with a single replica are spared.
     pub(crate) fn rot(&self, draws: &mut ChaCha8Rng) {
         let disks = self.disks.borrow();
         let Some(disk) = disks.get(&DATANODE_FIRST).and_then(|disks| disks.choose(draws)) else {
@@ -558,7 +587,9 @@ impl Cluster {
         let Some(name) = files_of(disk, ".container").choose(draws).cloned() else { return };
         let contents = disk.contents(&name).unwrap_or_default();
         let header = contents.get(..PAGE_BYTES).and_then(ContainerHeader::decode);
-        let Some(header) = header.filter(|header| header.replication == Replication::Three) else { return };
+        let Some(header) = header.filter(|header| header.replication == Replication::Three) else {
+            return;
+        };
         if contents.len() > 2 * PAGE_BYTES {
             let offset = draws.random_range(2 * PAGE_BYTES..contents.len());
             let bytes = [contents[offset] ^ 0x41];
@@ -574,7 +605,8 @@ impl Cluster {
     /// Returns the containers that have files on a datanode's disks.
     pub(crate) fn container_files(&self, index: NodeIndex) -> Vec<ContainerId> {
         let disks = self.disks.borrow();
-        let names = disks.get(&index).into_iter().flatten().flat_map(|disk| files_of(disk, ".container"));
+        let names =
+            disks.get(&index).into_iter().flatten().flat_map(|disk| files_of(disk, ".container"));
         names
             .filter_map(|name| u64::from_str_radix(name.strip_suffix(".container")?, 16).ok())
             .map(ContainerId)
@@ -582,11 +614,17 @@ impl Cluster {
     }
 
     /// Whether [`Self::rot`] may have damaged this replica.
-    pub(crate) fn is_rotten(&self, index: NodeIndex, container: ContainerId, generation: Generation) -> bool {
+    pub(crate) fn is_rotten(
+        &self,
+        index: NodeIndex,
+        container: ContainerId,
+        generation: Generation,
+    ) -> bool {
         self.rotten.borrow().contains(&(index, container, generation))
     }
 
-    /// Flips bits in the files of copies that a datanode is receiving. Returns whether there were any.
+    /// Flips bits in the files of copies that a datanode is receiving. Returns whether there were
+    /// any.
     pub(crate) fn rot_copies(&self, index: NodeIndex, draws: &mut ChaCha8Rng) -> bool {
         let mut has_rotted = false;
         for disk in self.disks.borrow().get(&index).into_iter().flatten() {
@@ -631,7 +669,11 @@ fn member_of(index: NodeIndex, raft_id: u64, seed: u64) -> Member {
 }
 
 pub(crate) fn index_of(address: &HostPort) -> NodeIndex {
-    address.host().strip_prefix("node-").and_then(|number| number.parse().ok()).unwrap_or(NodeIndex::MAX)
+    address
+        .host()
+        .strip_prefix("node-")
+        .and_then(|number| number.parse().ok())
+        .unwrap_or(NodeIndex::MAX)
 }
 
 async fn open_gateway(
@@ -716,7 +758,10 @@ async fn open_datanode(
     let datanode = Datanode::open_on(config, ios).map_err(|error| start_failure(&error))?;
     let datanode = Arc::new(datanode);
     datanode.start(scm, datanodes);
-    Ok(Started { services: Services { datanode: Some(datanode), ..Services::default() }, gateway: None })
+    Ok(Started {
+        services: Services { datanode: Some(datanode), ..Services::default() },
+        gateway: None,
+    })
 }
 
 /// Converts an error at start. Disks may get space or work again later. Any other error is a bug.
@@ -727,6 +772,7 @@ fn start_failure(error: &dyn std::error::Error) -> Failure {
         text = format!("{text}: {cause}");
         source = cause.source();
     }
-    let may_pass = ["full", "no room", "no space", "input or output"].iter().any(|word| text.contains(word));
+    let may_pass =
+        ["full", "no room", "no space", "input or output"].iter().any(|word| text.contains(word));
     Failure::new(if may_pass { Status::Retry } else { Status::Internal }, text)
 }

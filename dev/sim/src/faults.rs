@@ -1,14 +1,17 @@
-//! The faults of a run. They are drawn from the seed and injected one after another, and each is healed in time.
+//! The faults of a run. They are drawn from the seed and injected one after another, and each is
+//! healed in time.
 //!
-//! Every seed picks which kinds of fault a run has and how often each comes. So rare combinations come up undisturbed
-//! by common ones, and some runs are dense in one kind. Faults stay within what the program promises to survive: at
-//! most one replica of any data is damaged on disk, and then no node stays away until it is given up.
+//! Every seed picks which kinds of fault a run has and how often each comes. So rare combinations
+//! come up undisturbed by common ones, and some runs are dense in one kind. Faults stay within what
+//! the program promises to survive: at most one replica of any data is damaged on disk, and then no
+//! node stays away until it is given up.
 //!
-//! A *gentle* run has only faults that must not cost any replica its place: full disks, closing containers, new
-//! leaders, wrong clocks. SCM may not mark any replica INVALID there, and `audit::watch_gently` checks that.
+//! A *gentle* run has only faults that must not cost any replica its place: full disks, closing
+//! containers, new leaders, wrong clocks. SCM may not mark any replica INVALID there, and
+//! `audit::watch_gently` checks that.
 //!
-//! Not here: what a node is made of (`cluster`), faults that test one question of consensus (`consensus`), replaced
-//! meta nodes (`members`).
+//! Not here: what a node is made of (`cluster`), faults that test one question of consensus
+//! (`consensus`), replaced meta nodes (`members`).
 
 mod consensus;
 mod members;
@@ -103,7 +106,8 @@ pub(crate) enum Kind {
     ReplaceMeta,
     /// OM carries out requests, but many of its answers are lost.
     AnswersLost,
-    /// Gateways lose a datanode for a moment, while clients are in the middle of writing long bodies.
+    /// Gateways lose a datanode for a moment, while clients are in the middle of writing long
+    /// bodies.
     CutUnderWriters,
 }
 
@@ -164,7 +168,8 @@ impl Swarm {
             let kinds = GENTLE.iter().map(|kind| (*kind, draws.random_range(1..=4))).collect();
             return Self { kinds, pause, is_gentle: true };
         }
-        // Few kinds or many: a run of one kind goes deep, a run of all kinds finds what only their combination causes.
+        // Few kinds or many: a run of one kind goes deep, a run of all kinds finds what only their
+        // combination causes.
         let share = *[0.06, 0.12, 0.25, 0.5].choose(draws).unwrap_or(&0.3);
         let mut kinds: Vec<(Kind, u32)> = Vec::new();
         while kinds.is_empty() {
@@ -174,21 +179,24 @@ impl Swarm {
                 }
             }
         }
-        // A damaged replica beside one that is given up is more than the program promises to survive.
+        // A damaged replica beside one that is given up is more than the program promises to
+        // survive.
         if kinds.iter().any(|(kind, _)| *kind == Kind::Rot) {
             kinds.retain(|(kind, _)| !GIVEN_UP.contains(kind));
         }
         Self { kinds, pause, is_gentle: false }
     }
 
-    /// Adds kinds that were introduced later. They have their own stream, so that recorded seeds keep their faults.
+    /// Adds kinds that were introduced later. They have their own stream, so that recorded seeds
+    /// keep their faults.
     pub(crate) fn draw_more(&mut self, draws: &mut ChaCha8Rng) {
         if !self.is_gentle && draws.random_bool(0.2) {
             self.kinds.push((Kind::DieAtNamedStep, *[1, 2, 8].choose(draws).unwrap_or(&1)));
         }
     }
 
-    /// Adds kinds that test one question of consensus each. Each comes about as often as all other kinds together.
+    /// Adds kinds that test one question of consensus each. Each comes about as often as all other
+    /// kinds together.
     pub(crate) fn draw_of_consensus(&mut self, draws: &mut ChaCha8Rng) {
         let sum: u32 = self.kinds.iter().map(|(_, weight)| weight).sum();
         for kind in OF_CONSENSUS {
@@ -198,11 +206,12 @@ impl Swarm {
         }
     }
 
-    /// Adds kinds that test repeated commands and half-written bodies. They draw from another stream, and come as often
-    /// as all other kinds together.
+    /// Adds kinds that test repeated commands and half-written bodies. They draw from another
+    /// stream, and come as often as all other kinds together.
     pub(crate) fn draw_of_data(&mut self, draws: &mut ChaCha8Rng) {
         let (answers, writers) = (draws.random_bool(0.2), draws.random_bool(0.25));
-        // A long pause takes most of a run. Beside kinds that come as often as all others it would hardly occur.
+        // A long pause takes most of a run. Beside kinds that come as often as all others it would
+        // hardly occur.
         if self.has(Kind::LongPause) {
             return;
         }
@@ -210,7 +219,8 @@ impl Swarm {
         if answers && !self.is_gentle {
             self.kinds.push((Kind::AnswersLost, weight));
         }
-        // A datanode that writers leave out is one replica less. So no other replica may be damaged.
+        // A datanode that writers leave out is one replica less. So no other replica may be
+        // damaged.
         if writers && !self.is_gentle && !self.has(Kind::Rot) {
             self.kinds.push((Kind::CutUnderWriters, weight));
         }
@@ -258,7 +268,8 @@ async fn break_one(run: &Rc<Run>, kind: Kind, draws: &mut ChaCha8Rng) {
     let cluster = &run.cluster;
     let nodes = cluster.nodes();
     let datanodes = cluster.datanodes();
-    let (Some(node), Some(datanode)) = (nodes.choose(draws).copied(), datanodes.choose(draws).copied())
+    let (Some(node), Some(datanode)) =
+        (nodes.choose(draws).copied(), datanodes.choose(draws).copied())
     else {
         return;
     };
@@ -289,7 +300,8 @@ async fn break_one(run: &Rc<Run>, kind: Kind, draws: &mut ChaCha8Rng) {
         Kind::Pause => stand_still(node, pause).await,
         Kind::LongPause => {
             let Some(gateway) = cluster.gateway_nodes().choose(draws).copied() else { return };
-            let silence_ms = cluster.knobs().session_silence_ms as f64 * draws.random_range(0.9..1.6);
+            let silence_ms =
+                cluster.knobs().session_silence_ms as f64 * draws.random_range(0.9..1.6);
             stand_still(gateway, Duration::from_millis(silence_ms as u64)).await;
         }
         Kind::Stutter => {
@@ -321,8 +333,11 @@ async fn break_one(run: &Rc<Run>, kind: Kind, draws: &mut ChaCha8Rng) {
             heal_after(run, pause).await;
         }
         Kind::Split => {
-            let (left, right): (Vec<_>, Vec<_>) = nodes.iter().partition(|_| draws.random_bool(0.5));
-            for (left, right) in left.iter().flat_map(|left| right.iter().map(move |right| (*left, *right))) {
+            let (left, right): (Vec<_>, Vec<_>) =
+                nodes.iter().partition(|_| draws.random_bool(0.5));
+            for (left, right) in
+                left.iter().flat_map(|left| right.iter().map(move |right| (*left, *right)))
+            {
                 cluster.network.wall(left, right);
                 cluster.network.wall(right, left);
             }
@@ -362,15 +377,17 @@ async fn break_one(run: &Rc<Run>, kind: Kind, draws: &mut ChaCha8Rng) {
     }
 }
 
-/// Lets a datanode receive the first half of some bodies, then cuts it off from their writers, which leave it out. It
-/// returns at once, and is read from and copied to while other writers are still in the middle of that container.
+/// Lets a datanode receive the first half of some bodies, then cuts it off from their writers,
+/// which leave it out. It returns at once, and is read from and copied to while other writers are
+/// still in the middle of that container.
 async fn cut_under_writers(run: &Rc<Run>, datanode: NodeIndex, draws: &mut ChaCha8Rng) {
     run.set_long_bodies(true);
     run.set_busy(true);
     tokio::time::sleep(Duration::from_millis(draws.random_range(2000..6000))).await;
     cut_both(run, &[datanode], &run.cluster.gateway_nodes());
     if draws.random_bool(0.6) {
-        // Writers cannot avoid the datanode in time, because SCM is too slow to open a container on others.
+        // Writers cannot avoid the datanode in time, because SCM is too slow to open a container on
+        // others.
         let by = Duration::from_millis(draws.random_range(150..350));
         for meta in run.cluster.metas() {
             run.cluster.network.slow(meta, by);
@@ -412,7 +429,8 @@ async fn fill(run: &Rc<Run>, index: NodeIndex, pause: Duration) {
 /// Blocks messages between two sides, in one direction or both.
 fn cut(run: &Rc<Run>, left: &[NodeIndex], right: &[NodeIndex], draws: &mut ChaCha8Rng) {
     let direction = draws.random_range(0..4);
-    for (left, right) in left.iter().flat_map(|left| right.iter().map(move |right| (*left, *right))) {
+    for (left, right) in left.iter().flat_map(|left| right.iter().map(move |right| (*left, *right)))
+    {
         if direction != 1 {
             run.cluster.network.wall(left, right);
         }
@@ -422,13 +440,15 @@ fn cut(run: &Rc<Run>, left: &[NodeIndex], right: &[NodeIndex], draws: &mut ChaCh
     }
 }
 
-/// Cuts the leader off from its peers, or freezes it for a while. Clients of some gateways still reach it. Its answers
-/// meanwhile, and its first ones after it returns, must not be stale. Clients send many requests.
+/// Cuts the leader off from its peers, or freezes it for a while. Clients of some gateways still
+/// reach it. Its answers meanwhile, and its first ones after it returns, must not be stale. Clients
+/// send many requests.
 async fn cut_leader(run: &Rc<Run>, draws: &mut ChaCha8Rng) {
     let cluster = &run.cluster;
     let group = if draws.random_ratio(4, 5) { "om" } else { "scm" };
     let Some(leader) = cluster.leader(group).await else { return };
-    let peers: Vec<NodeIndex> = cluster.metas().into_iter().filter(|peer| *peer != leader).collect();
+    let peers: Vec<NodeIndex> =
+        cluster.metas().into_iter().filter(|peer| *peer != leader).collect();
     let away = Duration::from_millis(draws.random_range(2000..7000));
     run.trace.line(format!("the leader of {group} is {leader}"));
     run.set_busy(true);
@@ -448,7 +468,8 @@ async fn cut_leader(run: &Rc<Run>, draws: &mut ChaCha8Rng) {
         // Some gateways still reach the leader, some do not.
         let mut gateways = cluster.gateway_nodes();
         gateways.shuffle(draws);
-        let lost = draws.random_range(0..=gateways.len()).min(gateways.len().saturating_sub(1).max(1));
+        let lost =
+            draws.random_range(0..=gateways.len()).min(gateways.len().saturating_sub(1).max(1));
         cut_both(run, &gateways[..lost], &[leader]);
         if draws.random_bool(0.7) {
             // A leader that freezes again and again notices late that it no longer leads.
@@ -462,7 +483,8 @@ async fn cut_leader(run: &Rc<Run>, draws: &mut ChaCha8Rng) {
 }
 
 fn cut_both(run: &Rc<Run>, left: &[NodeIndex], right: &[NodeIndex]) {
-    for (left, right) in left.iter().flat_map(|left| right.iter().map(move |right| (*left, *right))) {
+    for (left, right) in left.iter().flat_map(|left| right.iter().map(move |right| (*left, *right)))
+    {
         run.cluster.network.wall(left, right);
         run.cluster.network.wall(right, left);
     }
@@ -529,12 +551,16 @@ async fn decommission(run: &Rc<Run>, pause: Duration, draws: &mut ChaCha8Rng) {
         all.choose(draws).map(|info| info.datanode.id)
     };
     let Ok(Some(datanode)) = tokio::time::timeout(OPERATOR_PATIENCE, chosen).await else { return };
-    let begin = call_scm(&*scm, SetDatanode { datanode, wish: DatanodeWish::Decommission, force: false });
+    let begin =
+        call_scm(&*scm, SetDatanode { datanode, wish: DatanodeWish::Decommission, force: false });
     let _ = tokio::time::timeout(OPERATOR_PATIENCE, begin).await;
     tokio::time::sleep(pause * 2).await;
     // The audit after the faults needs all datanodes.
     for _ in 0..RECOMMISSION_TRIES {
-        let end = call_scm(&*scm, SetDatanode { datanode, wish: DatanodeWish::Recommission, force: false });
+        let end = call_scm(
+            &*scm,
+            SetDatanode { datanode, wish: DatanodeWish::Recommission, force: false },
+        );
         if let Ok(Ok(_)) = tokio::time::timeout(OPERATOR_PATIENCE, end).await {
             return;
         }

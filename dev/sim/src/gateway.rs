@@ -1,7 +1,7 @@
 //! A simulated gateway: what the S3 gateway does with OM and datanodes, without HTTP around it.
 //!
-//! It uses the `client` crate in the same way: a session, loans, blocks written and read, commands. It only leaves out
-//! syntax: signatures, XML, digests.
+//! It uses the `client` crate in the same way: a session, loans, blocks written and read, commands.
+//! It only leaves out syntax: signatures, XML, digests.
 //!
 //! Not here: which operations are requested (`workload`).
 
@@ -24,11 +24,11 @@ use wire::lifecycle::{Expiration, Filter, Lifecycle, NoncurrentExpiration, Rule}
 use wire::limits::CHUNK_RUN_BYTES_MAX;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    AbortUpload, Authority, BucketInfo, BucketRef, ChangeSettings, CommitKey, CommitPart, CompleteUpload,
-    CompletedPart, CopyKey, CopyOptions, CreateBucket, CreateUpload, DeleteKeys, DeletedVersion, GetBucket,
-    KeyAttributes, KeyHead, LIFECYCLE, ListItem, ListKeys, ListVersions, LookupKey, NewBucketOptions,
-    Rejection, Retention, RetentionMode, SetBucketVersioning, SettingsChange, StorageClass, UserId, UserInfo,
-    VersionItem, VersionName, WriteCondition,
+    AbortUpload, Authority, BucketInfo, BucketRef, ChangeSettings, CommitKey, CommitPart,
+    CompleteUpload, CompletedPart, CopyKey, CopyOptions, CreateBucket, CreateUpload, DeleteKeys,
+    DeletedVersion, GetBucket, KeyAttributes, KeyHead, LIFECYCLE, ListItem, ListKeys, ListVersions,
+    LookupKey, NewBucketOptions, Rejection, Retention, RetentionMode, SetBucketVersioning,
+    SettingsChange, StorageClass, UserId, UserInfo, VersionItem, VersionName, WriteCondition,
 };
 use wire::status::{Failure, Status};
 use wire::version_id::VersionIdKey;
@@ -109,7 +109,8 @@ fn reference(bucket: &BucketInfo) -> BucketRef {
     bucket.reference(Authority::default())
 }
 
-/// Returns the answer to a write. `id` is the name of the new version if the bucket's versioning is enabled.
+/// Returns the answer to a write. `id` is the name of the new version if the bucket's versioning is
+/// enabled.
 fn written(bucket: &BucketInfo, index: u64, id: VersionName, content: OpId) -> Answer {
     match bucket.settings.versioning {
         None => Answer::Written { index, content },
@@ -129,11 +130,15 @@ fn shown(history: &History, head: &KeyHead) -> Result<Version, String> {
 }
 
 fn owner() -> UserInfo {
-    UserInfo { id: UserId("simulated-owner".to_owned()), display_name: "owner".to_owned(), email: None }
+    UserInfo {
+        id: UserId("simulated-owner".to_owned()),
+        display_name: "owner".to_owned(),
+        email: None,
+    }
 }
 
-/// Returns lifecycle rules that are about every key but name no version, since no version has this tag. So OM judges all
-/// versions all the time and must remove none.
+/// Returns lifecycle rules that are about every key but name no version, since no version has this
+/// tag. So OM judges all versions all the time and must remove none.
 fn rules() -> Vec<u8> {
     let rule = Rule {
         id: "none".to_owned(),
@@ -158,7 +163,14 @@ impl SimulatedGateway {
         let session = Session::open(om).await?;
         let writer = KeyWriter::new(session.clone(), datanodes.clone());
         let reader = KeyReader::new(session.clone(), datanodes);
-        Ok(Arc::new(Self { session, writer, reader, buckets: Mutex::default(), history, readable_ms }))
+        Ok(Arc::new(Self {
+            session,
+            writer,
+            reader,
+            buckets: Mutex::default(),
+            history,
+            readable_ms,
+        }))
     }
 
     /// Creates the bucket without versioning if it does not exist.
@@ -172,7 +184,11 @@ impl SimulatedGateway {
         self.create(VERSIONED_KEYS, None).await
     }
 
-    async fn create(&self, first_key: KeyIndex, lock: Option<VersionIdKey>) -> Result<(), CallError> {
+    async fn create(
+        &self,
+        first_key: KeyIndex,
+        lock: Option<VersionIdKey>,
+    ) -> Result<(), CallError> {
         let name = bucket_name(first_key);
         let make = |context| CreateBucket {
             context,
@@ -180,7 +196,10 @@ impl SimulatedGateway {
             owner: owner(),
             location: String::new(),
             authority: Authority::default(),
-            options: NewBucketOptions { lock, documents: vec![(LIFECYCLE.clone(), rules().into())] },
+            options: NewBucketOptions {
+                lock,
+                documents: vec![(LIFECYCLE.clone(), rules().into())],
+            },
         };
         match self.session.command(make).await {
             Ok(_) | Err(CallError::Rejected(Rejection::BucketExists { .. })) => Ok(()),
@@ -192,7 +211,12 @@ impl SimulatedGateway {
     pub(crate) async fn set_versioning(&self, is_enabled: bool) -> Result<(), CallError> {
         let bucket = self.bucket(VERSIONED_KEYS).await?;
         let id_key = VersionIdKey::random();
-        let make = |context| SetBucketVersioning { context, bucket: reference(&bucket), is_enabled, id_key };
+        let make = |context| SetBucketVersioning {
+            context,
+            bucket: reference(&bucket),
+            is_enabled,
+            id_key,
+        };
         let set = self.session.command(make).await;
         // The next request asks for the new configuration.
         self.buckets.lock().remove(&bucket.name);
@@ -205,8 +229,10 @@ impl SimulatedGateway {
         if let Some(bucket) = self.buckets.lock().get(&name) {
             return Ok(bucket.clone());
         }
-        let info =
-            self.session.call(GetBucket { name: name.clone(), authority: Authority::default() }).await?;
+        let info = self
+            .session
+            .call(GetBucket { name: name.clone(), authority: Authority::default() })
+            .await?;
         self.buckets.lock().insert(name, info.clone());
         Ok(info)
     }
@@ -215,7 +241,12 @@ impl SimulatedGateway {
     ///
     /// # Errors
     /// What was answered and can never be right.
-    pub(crate) async fn perform(&self, id: OpId, ask: Ask, manner: Manner) -> Result<Answer, String> {
+    pub(crate) async fn perform(
+        &self,
+        id: OpId,
+        ask: Ask,
+        manner: Manner,
+    ) -> Result<Answer, String> {
         let Manner { replication, holds, is_aborted } = manner;
         match ask {
             Ask::Put { key, condition, bytes, by_upload: false } => {
@@ -240,7 +271,8 @@ impl SimulatedGateway {
         }
     }
 
-    /// Returns the write condition as OM takes it. The ETag of an upload differs from that of its parts.
+    /// Returns the write condition as OM takes it. The ETag of an upload differs from that of its
+    /// parts.
     fn condition(&self, condition: Condition) -> WriteCondition {
         match condition {
             Condition::None => WriteCondition::None,
@@ -356,8 +388,12 @@ impl SimulatedGateway {
             self.session.command(part).await?;
             blocks.committed();
             if is_aborted {
-                let abort =
-                    |context| AbortUpload { context, bucket: reference(&bucket), key: key_name(key), upload };
+                let abort = |context| AbortUpload {
+                    context,
+                    bucket: reference(&bucket),
+                    key: key_name(key),
+                    upload,
+                };
                 self.session.command(abort).await?;
                 return Ok(Answer::Failed);
             }
@@ -452,8 +488,12 @@ impl SimulatedGateway {
     async fn copy(&self, from: KeyIndex, version: Option<VersionName>, to: KeyIndex) -> Answer {
         let copy = async {
             let bucket = self.bucket(from).await?;
-            let lookup =
-                LookupKey { bucket: reference(&bucket), key: key_name(from), layout_from: None, version };
+            let lookup = LookupKey {
+                bucket: reference(&bucket),
+                key: key_name(from),
+                layout_from: None,
+                version,
+            };
             let found = self.session.call(lookup).await?;
             let content = self.history.lock().content_of(&found.info.head.etag);
             let make = |context| CopyKey {
@@ -494,8 +534,12 @@ impl SimulatedGateway {
         let begun_ns = clock::steady_ns();
         let lookup = async {
             let bucket = self.bucket(key).await?;
-            let request =
-                LookupKey { bucket: reference(&bucket), key: key_name(key), layout_from: Some(0), version };
+            let request = LookupKey {
+                bucket: reference(&bucket),
+                key: key_name(key),
+                layout_from: Some(0),
+                version,
+            };
             Ok((self.session.call(request).await?, bucket))
         };
         let (found, bucket) = match lookup.await {
@@ -517,10 +561,12 @@ impl SimulatedGateway {
                     Ok(bytes) => body.extend_from_slice(&bytes),
                     Err(failure) => {
                         let age_ms = (clock::steady_ns() - begun_ns) / 1_000_000;
-                        // Every datanode that may hold the block was asked, and says that it is not there.
+                        // Every datanode that may hold the block was asked, and says that it is not
+                        // there.
                         if failure.status == Status::NotFound && age_ms < self.readable_ms {
                             return Err(format!(
-                                "key {key} lost its blocks {age_ms} ms after its look-up: {failure}"
+                                "key {key} lost its blocks {age_ms} ms after its look-up: \
+                                 {failure}"
                             ));
                         }
                         return Ok(Answer::Unknown);
@@ -634,8 +680,12 @@ impl SimulatedGateway {
                 let ListItem::Key(name, head) = item else {
                     return Err("a prefix nobody asked for".to_owned());
                 };
-                let (Some(key), Some(content)) = (key_index(name), history.content_of(&head.etag)) else {
-                    return Err(format!("a listing shows {name:?} with {}, which nobody wrote", head.etag));
+                let (Some(key), Some(content)) = (key_index(name), history.content_of(&head.etag))
+                else {
+                    return Err(format!(
+                        "a listing shows {name:?} with {}, which nobody wrote",
+                        head.etag
+                    ));
                 };
                 keys.push((key, content));
             }
@@ -659,7 +709,8 @@ impl SimulatedGateway {
                 self.buckets.lock().insert(info.name.clone(), BucketInfo::clone(info));
                 Answer::Failed
             }
-            // There is a new session after a lost answer. The command may have been done under the old one.
+            // There is a new session after a lost answer. The command may have been done under the
+            // old one.
             CallError::Rejected(Rejection::SessionEnded | Rejection::Forgotten) => Answer::Unknown,
             CallError::Rejected(_) => Answer::Failed,
             CallError::Failed(Failure {

@@ -1,4 +1,5 @@
-//! The deterministic simulator: runs whole clusters in one thread, with faults drawn from a seed, and checks them.
+//! The deterministic simulator: runs whole clusters in one thread, with faults drawn from a seed,
+//! and checks them.
 //!
 //! ```text
 //!   sim --seed N            one run, loud with --trace; the last line says the result and the trace's hash
@@ -7,9 +8,10 @@
 //!   sim --planted           every planted bug at the seed on record; --find BUG searches one
 //! ```
 //!
-//! The real OM, SCM, datanode and client code runs here, with the real raft-rs and redb, on simulated disks, a
-//! simulated network and a clock that jumps. What differs from production is in `platform`, `wire::clock`,
-//! `wire::random` and `client::http`, which is replaced here. Equal seeds give equal runs and print equal hashes.
+//! The real OM, SCM, datanode and client code runs here, with the real raft-rs and redb, on
+//! simulated disks, a simulated network and a clock that jumps. What differs from production is in
+//! `platform`, `wire::clock`, `wire::random` and `client::http`, which is replaced here. Equal
+//! seeds give equal runs and print equal hashes.
 //!
 //! | file | what |
 //! | --- | --- |
@@ -164,7 +166,8 @@ fn report(seed: u64, verdict: &Verdict) {
     }
     let counts = &verdict.counts;
     println!(
-        "seed {seed}: {} operations, {} unanswered, {} faults, {} messages, {} events, trace {:016x}, {}",
+        "seed {seed}: {} operations, {} unanswered, {} faults, {} messages, {} events, trace \
+         {:016x}, {}",
         verdict.operations,
         counts.unanswered,
         counts.faults,
@@ -248,8 +251,13 @@ fn start_logging(is_loud: bool) {
     if !is_loud {
         return;
     }
-    let filter = tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn".into());
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stdout).without_time().init();
+    let filter =
+        tracing_subscriber::EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn".into());
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_writer(std::io::stdout)
+        .without_time()
+        .init();
 }
 
 /// Collects panics for the verdict. The end of a simulated node does not count.

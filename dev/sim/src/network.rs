@@ -1,12 +1,13 @@
-//! The network between simulated nodes. It delays, loses and repeats messages, and blocks single directions.
+//! The network between simulated nodes. It delays, loses and repeats messages, and blocks single
+//! directions.
 //!
 //! ```text
 //!   caller --request, delayed--> handler as a task of the called node --answer, delayed--> caller
 //! ```
 //!
-//! If a request or its answer is lost, the call ends as it would over HTTP: the caller's deadline passes, or the
-//! connection breaks and the outcome is unknown. A request may arrive twice, the second time long after. A handler runs
-//! as the called node, so that killing that node ends it.
+//! If a request or its answer is lost, the call ends as it would over HTTP: the caller's deadline
+//! passes, or the connection breaks and the outcome is unknown. A request may arrive twice, the
+//! second time long after. A handler runs as the called node, so that killing that node ends it.
 //!
 //! Invariants:
 //! * A call answers `Retry`, which promises no effect, only if its request is never delivered.
@@ -74,7 +75,8 @@ pub(crate) struct Network {
 struct Shared {
     draws: ChaCha8Rng,
     mood: Mood,
-    /// Answers lost in a thousand although the call was carried out, for callers that use `loses_answer`.
+    /// Answers lost in a thousand although the call was carried out, for callers that use
+    /// `loses_answer`.
     answers_lost_per_mille: u32,
     /// Directions in which all messages are lost.
     walls: BTreeSet<(NodeIndex, NodeIndex)>,
@@ -184,8 +186,8 @@ impl Network {
         }
     }
 
-    /// Whether a node's process is running. One that has aborted takes no connections, even before the run has noticed
-    /// its end.
+    /// Whether a node's process is running. One that has aborted takes no connections, even before
+    /// the run has noticed its end.
     pub(crate) fn is_up(&self, node: NodeIndex) -> bool {
         self.shared.lock().up.contains(&node) && !platform::abort::has_aborted(node)
     }
@@ -208,8 +210,14 @@ impl Network {
         }
     }
 
-    /// Runs `serve` as node `to` and returns its answer. `serve` may run a second time, without effect on the answer.
-    pub(crate) async fn call<R, F, S>(&self, from: NodeIndex, to: NodeIndex, serve: S) -> Result<R, Failure>
+    /// Runs `serve` as node `to` and returns its answer. `serve` may run a second time, without
+    /// effect on the answer.
+    pub(crate) async fn call<R, F, S>(
+        &self,
+        from: NodeIndex,
+        to: NodeIndex,
+        serve: S,
+    ) -> Result<R, Failure>
     where
         R: Send + 'static,
         F: Future<Output = Result<R, Failure>> + Send + 'static,

@@ -1,8 +1,10 @@
-//! Orders of SCM to datanodes, and late ones among them that were meant for an earlier generation of the replica.
+//! Orders of SCM to datanodes, and late ones among them that were meant for an earlier generation
+//! of the replica.
 //!
-//! While this is on, new deletions reach a datanode as if they had been ordered for the generation before, and the real
-//! orders are lost. SCM repeats them later. The datanode must not carry them out. Names on disks and numbers of
-//! transactions are the same for both generations. If the datanode obeyed, its next report shows that.
+//! While this is on, new deletions reach a datanode as if they had been ordered for the generation
+//! before, and the real orders are lost. SCM repeats them later. The datanode must not carry them
+//! out. Names on disks and numbers of transactions are the same for both generations. If the
+//! datanode obeyed, its next report shows that.
 //!
 //! Not here: when it is on (`faults`).
 
@@ -12,7 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use platform::node::NodeIndex;
 use wire::ids::{ContainerId, Generation};
-use wire::scm::{BlocksReadBack, DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport, ScmReply};
+use wire::scm::{
+    BlocksReadBack, DatanodeAction, DatanodeCommand, ReplicaCondition, ReplicaReport, ScmReply,
+};
 
 /// Records deletion orders, and changes them while it is on.
 #[derive(Default)]
@@ -72,10 +76,15 @@ impl Orders {
             _ => return,
         };
         for command in commands {
-            let DatanodeAction::DeleteBlocks { transaction, .. } = &command.action else { continue };
+            let DatanodeAction::DeleteBlocks { transaction, .. } = &command.action else {
+                continue;
+            };
             let (transaction, is_on) = (*transaction, self.is_on.load(Ordering::Relaxed));
-            // A replica that is still being copied gets deletions from its source, without an order.
-            let Some(known) = shared.replicas.get_mut(&(node, command.container, command.generation)) else {
+            // A replica that is still being copied gets deletions from its source, without an
+            // order.
+            let Some(known) =
+                shared.replicas.get_mut(&(node, command.container, command.generation))
+            else {
                 continue;
             };
             if is_on && transaction > known.delivered {
@@ -100,7 +109,8 @@ impl Shared {
         if let Some(aged) = known.aged.filter(|aged| report.deletion_done >= *aged) {
             known.aged = None;
             self.wrong.push(format!(
-                "datanode {node} did deletion {aged} of container {} in life {:?}, which was ordered of another life",
+                "datanode {node} did deletion {aged} of container {} in life {:?}, which was \
+                 ordered of another life",
                 report.container, report.generation
             ));
         }

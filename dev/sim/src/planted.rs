@@ -5,9 +5,10 @@
 //!   sim --find BUG         searches the seeds from 1; --record writes what it finds into planted.txt
 //! ```
 //!
-//! A run depends on its seed and on the whole program, so any change may move a bug to other seeds. A record is
-//! therefore only a starting point: one of [`SEEDS_TRIED`] seeds from there on must find the bug, and pass without it.
-//! To record a bug in the first place, [`SEEDS_SEARCHED`] seeds from 1 are searched.
+//! A run depends on its seed and on the whole program, so any change may move a bug to other seeds.
+//! A record is therefore only a starting point: one of [`SEEDS_TRIED`] seeds from there on must
+//! find the bug, and pass without it. To record a bug in the first place, [`SEEDS_SEARCHED`] seeds
+//! from 1 are searched.
 //!
 //! Not here: the bugs (`wire::planted`), the runs (`run`).
 
@@ -117,7 +118,9 @@ pub(crate) fn check(jobs: usize) -> anyhow::Result<bool> {
                 None => None,
             };
             match caught {
-                Some((record, says)) => println!("bug {bug}: caught at seed {}: {says}", record.seed),
+                Some((record, says)) => {
+                    println!("bug {bug}: caught at seed {}: {says}", record.seed)
+                }
                 None => {
                     println!("bug {bug}: MISSED; sim --find {bug} --record");
                     if let Ok(mut missed) = missed.lock() {
@@ -139,7 +142,8 @@ pub(crate) fn check(jobs: usize) -> anyhow::Result<bool> {
     Ok(missed == 0)
 }
 
-/// Searches for a bug, or for `all`, and records the seeds if `is_to_record`. Returns whether all were found.
+/// Searches for a bug, or for `all`, and records the seeds if `is_to_record`. Returns whether all
+/// were found.
 pub(crate) fn find(bug: &str, minutes: u64, is_to_record: bool) -> anyhow::Result<bool> {
     let wanted: Vec<&str> =
         BUGS.iter().map(|(name, _)| *name).filter(|name| bug == "all" || *name == bug).collect();
@@ -166,14 +170,16 @@ pub(crate) fn find(bug: &str, minutes: u64, is_to_record: bool) -> anyhow::Resul
 
 fn write(bug: &str, record: Record) -> anyhow::Result<()> {
     let path = file();
-    let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+    let text =
+        std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
     let mut records = parse(&text)?;
     records.insert(bug.to_owned(), record);
     let lines = BUGS.iter().filter_map(|(name, _)| {
         let record = records.get(*name)?;
         Some(format!("{name} {} {}\n", record.seed, record.minutes))
     });
-    std::fs::write(&path, lines.collect::<String>()).with_context(|| format!("write {}", path.display()))
+    std::fs::write(&path, lines.collect::<String>())
+        .with_context(|| format!("write {}", path.display()))
 }
 
 #[cfg(test)]

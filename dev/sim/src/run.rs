@@ -1,4 +1,5 @@
-//! One run: a cluster with clients and faults for ten simulated minutes, then an audit without faults.
+//! One run: a cluster with clients and faults for ten simulated minutes, then an audit without
+//! faults.
 //!
 //! ```text
 //!   start -> load and faults ------> faults stop -> all nodes up -> quiet -> audit -> verdict
@@ -30,7 +31,8 @@ use checker::{Answer, History, KeyIndex};
 const WATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time in milliseconds until an aborted node is started again.
 const REVIVAL_MAX_MS: u64 = 10_000;
-/// After the faults, a meta node that lost its disks must be a member again within this many milliseconds.
+/// After the faults, a meta node that lost its disks must be a member again within this many
+/// milliseconds.
 const REPLACED_WITHIN_MS: u64 = 120_000;
 /// Maximum number of violations reported for a run.
 const VIOLATIONS_MAX: usize = 20;
@@ -107,7 +109,8 @@ impl Run {
         self.is_asking.get()
     }
 
-    /// Records whether a meta node is being replaced. Only one at a time, because a group survives the loss of one.
+    /// Records whether a meta node is being replaced. Only one at a time, because a group survives
+    /// the loss of one.
     pub(crate) fn set_replacing(&self, is_replacing: bool) {
         self.is_replacing.set(is_replacing);
     }
@@ -176,7 +179,8 @@ pub(crate) fn run(seed: u64, options: &Options) -> Verdict {
         .expect("a runtime without input and output needs nothing of the machine");
     let verdict = LocalSet::new().block_on(&runtime, play(seed, options.clone()));
     wire::world::install(None);
-    // Otherwise nodes that are still up would run their destructors, on disks that are no longer needed.
+    // Otherwise nodes that are still up would run their destructors, on disks that are no longer
+    // needed.
     std::mem::forget(runtime);
     verdict
 }
@@ -197,8 +201,14 @@ async fn play(seed: u64, options: Options) -> Verdict {
     }
     trace.line(format!("seed {seed}: {shape:?} {plan:?} {swarm:?}"));
     let history = Arc::new(Mutex::new(History::default()));
-    let cluster =
-        Cluster::new(seed, shape, options.prints_messages, history.clone(), world.clone(), trace.clone());
+    let cluster = Cluster::new(
+        seed,
+        shape,
+        options.prints_messages,
+        history.clone(),
+        world.clone(),
+        trace.clone(),
+    );
     let run = Rc::new(Run {
         seed,
         world,

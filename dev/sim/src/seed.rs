@@ -1,7 +1,7 @@
 //! The randomness of a run: one seed, and a separate stream for everything that draws.
 //!
-//! Streams are separate so that a change of the workload does not shift the faults, and what one node draws does not
-//! change what another does.
+//! Streams are separate so that a change of the workload does not shift the faults, and what one
+//! node draws does not change what another does.
 
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;

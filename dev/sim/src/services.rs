@@ -1,6 +1,7 @@
 //! The services of simulated nodes, called through the simulated network.
 //!
-//! Each stub here takes the place of an HTTP stub in production. It has one peer, and callers see no difference.
+//! Each stub here takes the place of an HTTP stub in production. It has one peer, and callers see
+//! no difference.
 //!
 //! Not here: which peer leads (`client::failover` finds out), delays and losses (`network`).
 
@@ -12,7 +13,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::failover::Way;
 use client::relay::Relay;
-use client::service::{CallError, ChunkStream, DatanodeService, OmService, ReplicaStream, ScmService};
+use client::service::{
+    CallError, ChunkStream, DatanodeService, OmService, ReplicaStream, ScmService,
+};
 use consensus::{PeerEndpoint, PeerTransport, SnapshotStream};
 use datanode::Datanode;
 use futures_util::{Stream, StreamExt, stream};
@@ -99,8 +102,9 @@ impl OmService for Link {
                 Ok(match link.way {
                     Way::Direct => om.handle(request).await,
                     Way::Through => {
-                        let connect =
-                            move |leader: &HostPort, way| link.onward(leader, way) as Arc<dyn OmService>;
+                        let connect = move |leader: &HostPort, way| {
+                            link.onward(leader, way) as Arc<dyn OmService>
+                        };
                         Relay::new(om, Box::new(connect)).handle(request).await
                     }
                 })
@@ -111,7 +115,8 @@ impl OmService for Link {
                 None => outcome,
                 Some(after) => {
                     tokio::time::sleep(after).await;
-                    Err(Failure::new(Status::Unknown, "the connection broke under the answer").into())
+                    Err(Failure::new(Status::Unknown, "the connection broke under the answer")
+                        .into())
                 }
             },
             Err(failure) => Err(failure.into()),
@@ -134,8 +139,9 @@ impl ScmService for Link {
                 match link.way {
                     Way::Direct => scm.handle(request).await,
                     Way::Through => {
-                        let connect =
-                            move |leader: &HostPort, way| link.onward(leader, way) as Arc<dyn ScmService>;
+                        let connect = move |leader: &HostPort, way| {
+                            link.onward(leader, way) as Arc<dyn ScmService>
+                        };
                         Relay::new(scm, Box::new(connect)).handle(request).await
                     }
                 }
@@ -157,22 +163,32 @@ fn reports_of(request: &ScmRequest) -> &[ReplicaReport] {
 
 #[async_trait]
 impl DatanodeService for Link {
-    async fn write_block(&self, request: WriteBlock, body: ChunkStream) -> Result<BlockReceipt, Failure> {
-        // The first delivery takes the body. A repeated request finds none, like a replayed one over HTTP.
+    async fn write_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkStream,
+    ) -> Result<BlockReceipt, Failure> {
+        // The first delivery takes the body. A repeated request finds none, like a replayed one
+        // over HTTP.
         let body = Arc::new(Mutex::new(Some(self.pump(self.from, self.to, body))));
         let (registry, to) = (self.registry.clone(), self.to);
         let serve = move || {
             let (registry, request, body) = (registry.clone(), request.clone(), body.lock().take());
             async move {
                 let datanode = registry.get(to, |services| services.datanode.clone())?;
-                let broken = || -> ChunkStream { Box::pin(stream::once(async { Err(broke_off()) })) };
+                let broken =
+                    || -> ChunkStream { Box::pin(stream::once(async { Err(broke_off()) })) };
                 datanode.write_block(request, body.unwrap_or_else(broken)).await
             }
         };
         self.network.call(self.from, self.to, serve).await
     }
 
-    async fn write_small_block(&self, request: WriteBlock, body: ChunkRun) -> Result<BlockReceipt, Failure> {
+    async fn write_small_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkRun,
+    ) -> Result<BlockReceipt, Failure> {
         let (registry, to) = (self.registry.clone(), self.to);
         let serve = move || {
             let (registry, request, body) = (registry.clone(), request.clone(), body.clone());
@@ -231,14 +247,26 @@ impl DatanodeService for Link {
 type Pieces<T> = std::pin::Pin<Box<dyn Stream<Item = Result<T, Failure>> + Send>>;
 
 impl Link {
-    /// Returns a link from this link's end to another node, for a call that is passed on. It does not record orders.
-    /// That happens once, on the way back to the datanode.
+    /// Returns a link from this link's end to another node, for a call that is passed on. It does
+    /// not record orders. That happens once, on the way back to the datanode.
     fn onward(&self, to: &HostPort, way: Way) -> Arc<Self> {
-        Arc::new(Self { from: self.to, to: index_of(to), way, orders: Arc::default(), ..self.clone() })
+        Arc::new(Self {
+            from: self.to,
+            to: index_of(to),
+            way,
+            orders: Arc::default(),
+            ..self.clone()
+        })
     }
 
-    /// Moves a stream from one node to another. If either dies or is cut off, the other sees an error, never an end.
-    fn pump<T: Send + 'static>(&self, from: NodeIndex, to: NodeIndex, mut pieces: Pieces<T>) -> Pieces<T> {
+    /// Moves a stream from one node to another. If either dies or is cut off, the other sees an
+    /// error, never an end.
+    fn pump<T: Send + 'static>(
+        &self,
+        from: NodeIndex,
+        to: NodeIndex,
+        mut pieces: Pieces<T>,
+    ) -> Pieces<T> {
         let (sender, receiver) = mpsc::channel::<Option<Result<T, Failure>>>(PIECES_MAX);
         let network = self.network.clone();
         node::enter(Some(from), || {
@@ -246,8 +274,8 @@ impl Link {
                 loop {
                     let piece = pieces.next().await;
                     let Some(delay) = network.delay(from, to) else {
-                        // Nothing more arrives, and the receiver is not told. After a while the sender's connection
-                        // breaks, which ends the stream that it was sending.
+                        // Nothing more arrives, and the receiver is not told. After a while the
+                        // sender's connection breaks, which ends the stream that it was sending.
                         tokio::time::sleep(UNACKNOWLEDGED_DEADLINE).await;
                         drop(pieces);
                         std::future::pending::<()>().await;
@@ -263,7 +291,8 @@ impl Link {
         });
         Box::pin(stream::unfold(Some(receiver), |receiver| async {
             let mut receiver = receiver?;
-            let Ok(received) = tokio::time::timeout(STREAM_IDLE_DEADLINE, receiver.recv()).await else {
+            let Ok(received) = tokio::time::timeout(STREAM_IDLE_DEADLINE, receiver.recv()).await
+            else {
                 return Some((Err(broke_off()), None));
             };
             match received {
@@ -324,7 +353,8 @@ impl PeerTransport for SimulatedPeers {
         body: SnapshotStream,
     ) -> Result<(), Failure> {
         let to = Self::index_of(to);
-        let (network, registry, orders) = (self.network.clone(), self.registry.clone(), self.orders.clone());
+        let (network, registry, orders) =
+            (self.network.clone(), self.registry.clone(), self.orders.clone());
         let link = Link { network, registry, orders, from: self.from, to, way: Way::Direct };
         let body = Arc::new(Mutex::new(Some(link.pump(self.from, to, body))));
         let (registry, group) = (self.registry.clone(), group.to_owned());
@@ -333,7 +363,8 @@ impl PeerTransport for SimulatedPeers {
             let (head, body) = (head.clone(), body.lock().take());
             async move {
                 let endpoint = registry.get(to, |services| endpoint(services, &group))?;
-                let broken = || -> SnapshotStream { Box::pin(stream::once(async { Err(broke_off()) })) };
+                let broken =
+                    || -> SnapshotStream { Box::pin(stream::once(async { Err(broke_off()) })) };
                 endpoint.receive_snapshot(head, body.unwrap_or_else(broken)).await
             }
         };

@@ -1,8 +1,10 @@
-//! The clients of a run. Each sends one request after another to random gateways, for a few hot keys.
+//! The clients of a run. Each sends one request after another to random gateways, for a few hot
+//! keys.
 //!
 //! A client belongs to no node. If the gateway dies during a request, the request has no answer.
 //!
-//! Not here: how an operation is carried out (`gateway`), clients of versioned buckets (`versions`).
+//! Not here: how an operation is carried out (`gateway`), clients of versioned buckets
+//! (`versions`).
 
 pub(crate) mod versions;
 
@@ -30,7 +32,8 @@ const PATIENCE: Duration = Duration::from_secs(120);
 /// Maximum number of keys that are written only once.
 const COLD_MAX: usize = 150;
 
-/// Lengths of long bodies, in bytes. The longest have several blocks, and more than a writer keeps in memory.
+/// Lengths of long bodies, in bytes. The longest have several blocks, and more than a writer keeps
+/// in memory.
 const LONG_BYTES: Range<u64> = 600_000..1_500_000;
 const LONGEST_BYTES: Range<u64> = 5_500_000..7_000_000;
 /// How long their writers pause in the middle, in milliseconds.
@@ -59,7 +62,8 @@ pub(crate) struct Plan {
     slow: u32,
     /// Bodies of several blocks, in a thousand.
     large: u32,
-    /// Percentage of keys that are written once and stay. They show losses that rewritten hot keys hide.
+    /// Percentage of keys that are written once and stay. They show losses that rewritten hot keys
+    /// hide.
     cold: u32,
     /// Number of clients of versioned buckets.
     pub(crate) version_clients: usize,
@@ -68,7 +72,8 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Draws a plan, so that every seed stresses something else. In gentle runs blocks are long, to meet full disks.
+    /// Draws a plan, so that every seed stresses something else. In gentle runs blocks are long, to
+    /// meet full disks.
     pub(crate) fn draw(draws: &mut ChaCha8Rng, is_gentle: bool) -> Self {
         let few = |draws: &mut ChaCha8Rng, most: u32| match draws.random_range(0..3) {
             0 => 0,
@@ -148,7 +153,9 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
         let (ask, midst) = lengthen(&run, draw_ask(&run, &mut draws, &seen), &mut long_draws);
         let up = run.cluster.gateways();
         let known = up.iter().find(|(index, _)| is_loyal && usual == Some(*index));
-        let Some((index, gateway)) = known.or_else(|| up.choose(&mut draws)).cloned() else { continue };
+        let Some((index, gateway)) = known.or_else(|| up.choose(&mut draws)).cloned() else {
+            continue;
+        };
         usual = Some(index);
         let replication = run.plan.replication(&mut draws);
         let hold = run.draw_hold(&mut draws);
@@ -157,7 +164,9 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
         let answer = perform(&run, index, gateway, ask.clone(), manner).await;
         match (&ask, &answer) {
             (Ask::Put { key, .. }, Answer::Written { content, .. })
-            | (Ask::Get { key }, Answer::Found { content, .. }) => drop(seen.insert(*key, *content)),
+            | (Ask::Get { key }, Answer::Found { content, .. }) => {
+                drop(seen.insert(*key, *content))
+            }
             (Ask::Put { key, .. }, Answer::Refused { current: Some(current) }) => {
                 seen.insert(*key, *current);
             }
@@ -177,8 +186,9 @@ pub(crate) async fn perform(
     let id = run.history.lock().begin(ask.clone());
     run.trace.mark(&format!("op {id} {ask:?} at {index}"));
     let work = ask.clone();
-    let handle =
-        node::enter(Some(index), || task::spawn(async move { gateway.perform(id, work, manner).await }));
+    let handle = node::enter(Some(index), || {
+        task::spawn(async move { gateway.perform(id, work, manner).await })
+    });
     let answer = match tokio::time::timeout(PATIENCE, handle).await {
         Ok(Ok(Ok(answer))) => answer,
         Ok(Ok(Err(wrong))) => {
@@ -209,7 +219,8 @@ impl Run {
     }
 }
 
-/// Turns some operations into writes of long bodies, while these are on. Also returns the pause in their middle.
+/// Turns some operations into writes of long bodies, while these are on. Also returns the pause in
+/// their middle.
 fn lengthen(run: &Run, ask: Ask, draws: &mut ChaCha8Rng) -> (Ask, Duration) {
     if !run.has_long_bodies() || draws.random_bool(0.4) {
         return (ask, Duration::ZERO);

@@ -1,7 +1,8 @@
 //! Time and randomness as the simulated nodes see them.
 //!
-//! All clocks follow tokio's paused clock, which jumps to the next timer when nothing is left to do. A node's wall
-//! clock may be skewed, its steady clock is not. At the program's failpoints, a node may be made to die.
+//! All clocks follow tokio's paused clock, which jumps to the next timer when nothing is left to
+//! do. A node's wall clock may be skewed, its steady clock is not. At the program's failpoints, a
+//! node may be made to die.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -63,7 +64,8 @@ impl SimulatedWorld {
         self.step_death.set(one_in);
     }
 
-    /// Ends the node that reaches the given failpoint after it was passed the given number of times.
+    /// Ends the node that reaches the given failpoint after it was passed the given number of
+    /// times.
     pub(crate) fn die_at(&self, death: Option<(&'static str, u32)>) {
         self.named_death.set(death);
     }
@@ -71,8 +73,9 @@ impl SimulatedWorld {
 
 impl World for SimulatedWorld {
     fn now_ms(&self) -> UnixMs {
-        let skew_ms =
-            node::current().and_then(|node| self.skews_ms.borrow().get(&node).copied()).unwrap_or(0);
+        let skew_ms = node::current()
+            .and_then(|node| self.skews_ms.borrow().get(&node).copied())
+            .unwrap_or(0);
         (EPOCH_MS + self.elapsed_ms()).saturating_add_signed(skew_ms)
     }
 
@@ -83,8 +86,9 @@ impl World for SimulatedWorld {
     fn fill(&self, bytes: &mut [u8]) {
         let node = node::current();
         let mut streams = self.streams.borrow_mut();
-        let stream =
-            streams.entry(node).or_insert_with(|| seed::stream(self.seed, &format!("node {node:?}")));
+        let stream = streams
+            .entry(node)
+            .or_insert_with(|| seed::stream(self.seed, &format!("node {node:?}")));
         stream.fill_bytes(bytes);
     }
 
@@ -98,7 +102,10 @@ impl World for SimulatedWorld {
             }
         }
         let one_in = self.step_death.get();
-        if one_in > 0 && node::current().is_some() && self.steps.borrow_mut().random_ratio(1, one_in) {
+        if one_in > 0
+            && node::current().is_some()
+            && self.steps.borrow_mut().random_ratio(1, one_in)
+        {
             platform::abort::abort(&format!("the simulator ended it at {name}"));
         }
     }

@@ -1,13 +1,16 @@
-//! Measurements of a cluster of real processes for `docs/benchmarks.md`: `bench-om`, `bench-cluster`, `bench-keys`.
+//! Measurements of a cluster of real processes for `docs/benchmarks.md`: `bench-om`,
+//! `bench-cluster`, `bench-keys`.
 //!
-//! Each one makes a volume, starts a cluster on it, loads it, and prints Markdown rows. The load shares the machine's
-//! cores with the cluster, as in `dev/bench/compare.py`. The processor time of the load is a column, so that readers see
-//! what a machine of its own would have saved.
+//! Each one makes a volume, starts a cluster on it, loads it, and prints Markdown rows. The load
+//! shares the machine's cores with the cluster, as in `dev/bench/compare.py`. The processor time of
+//! the load is a column, so that readers see what a machine of its own would have saved.
 //!
-//! Code map: `om` (commits through three voters), `cluster` (S3 through gateways and datanodes), `keys` (one voter with
-//! millions of keys), `om_load` (clients of OM), `volume` (where data is stored), `cost` (what processes use).
+//! Code map: `om` (commits through three voters), `cluster` (S3 through gateways and datanodes),
+//! `keys` (one voter with millions of keys), `om_load` (clients of OM), `volume` (where data is
+//! stored), `cost` (what processes use).
 //!
-//! Not here: comparing a single server with others (`dev/bench/compare.py`), limits that a release must keep (`million`).
+//! Not here: comparing a single server with others (`dev/bench/compare.py`), limits that a release
+//! must keep (`million`).
 
 pub(crate) mod cluster;
 mod cost;
@@ -27,8 +30,8 @@ use crate::process;
 use crate::workspace::{Profile, Workspace};
 
 /// What is durable when OM answers, for the report.
-const DURABILITY: &str = "durability: a voter has the entry in its Raft log, with fdatasync, before it acknowledges it; \
-                          state is checkpointed behind";
+const DURABILITY: &str = "durability: a voter has the entry in its Raft log, with fdatasync, \
+                          before it acknowledges it; state is checkpointed behind";
 
 /// Arguments of all these measurements.
 #[derive(Debug, Args)]
@@ -36,7 +39,8 @@ pub(crate) struct Common {
     /// Use this server binary instead of building one.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Directory for the volume's image. It is deleted before and after the run [default: one under target/].
+    /// Directory for the volume's image. It is deleted before and after the run
+    /// [default: one under target/].
     #[arg(long)]
     dir: Option<PathBuf>,
     /// Do not optimise the load. It starts sooner, but takes more of the machine.
@@ -44,7 +48,8 @@ pub(crate) struct Common {
     unoptimised: bool,
 }
 
-/// Runs `measure` in an optimised build of this tool, because the load of a debug build would cost more than the cluster.
+/// Runs `measure` in an optimised build of this tool, because the load of a debug build would cost
+/// more than the cluster.
 pub(crate) fn optimised(
     workspace: &Workspace,
     common: &Common,
@@ -57,11 +62,13 @@ pub(crate) fn optimised(
     process::succeeds(Command::new(tool).args(std::env::args_os().skip(1)))
 }
 
-/// Prints the beginning of a section of `docs/benchmarks.md`: what was run, on which machine, and what was durable.
+/// Prints the beginning of a section of `docs/benchmarks.md`: what was run, on which machine, and
+/// what was durable.
 fn print_heading(workspace: &Workspace, binary: &Path, title: &str, volume: &Volume) -> Result<()> {
     let asked: Vec<String> = std::env::args().skip(1).collect();
-    let commit =
-        said_by(Command::new("git").args(["rev-parse", "--short", "HEAD"]).current_dir(workspace.root()));
+    let commit = said_by(
+        Command::new("git").args(["rev-parse", "--short", "HEAD"]).current_dir(workspace.root()),
+    );
     let server = said_by(Command::new(binary).arg("--version"));
     let cpus = std::fs::read_to_string("/proc/cpuinfo").context("read the processors")?;
     let model = cpus.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or_default();
@@ -85,7 +92,8 @@ fn said_by(command: &mut Command) -> String {
     said.unwrap_or_else(|| "unknown".to_owned())
 }
 
-/// Makes a runtime with one thread. Clients that wake each other across cores would take time from the servers.
+/// Makes a runtime with one thread. Clients that wake each other across cores would take time from
+/// the servers.
 fn runtime() -> Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().context("start tokio")
 }

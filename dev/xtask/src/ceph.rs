@@ -1,8 +1,10 @@
-//! Runs a checkout of the public ceph/s3-tests, unpatched, against a fresh release server or a cluster of processes.
+//! Runs a checkout of the public ceph/s3-tests, unpatched, against a fresh release server or a
+//! cluster of processes.
 //!
-//! The suite needs an account for each of three users, so the server is configured with the users of
-//! `s3-tests/s3/ceph/s3tests.conf` and gets the encryption keys that it names; only the port is filled in. The suite also expects
-//! that new buckets have ACLs and may be public, and that a day of lifecycle rules lasts ten seconds. Most tests run on several workers, because each picks its
+//! The suite needs an account for each of three users, so the server is configured with the users
+//! of `s3-tests/s3/ceph/s3tests.conf` and gets the encryption keys that it names; only the port is
+//! filled in. The suite also expects that new buckets have ACLs and may be public, and that a day
+//! of lifecycle rules lasts ten seconds. Most tests run on several workers, because each picks its
 //! own bucket prefix. Two tests count every bucket of the account, so they run alone afterwards.
 //!
 //! A skipped test counts as failed, because it needs something that we do not offer.
@@ -26,7 +28,8 @@ use crate::workspace::{Profile, Workspace};
 /// Tests that need an account without other buckets, as the suite remarks at both.
 const ALONE: [&str; 2] = ["test_list_buckets_paginated", "test_buckets_list_ctime"];
 
-/// Prefix of the groups that test S3 itself. The others test other services or one vendor's extensions.
+/// Prefix of the groups that test S3 itself. The others test other services or one vendor's
+/// extensions.
 const CORE: &str = "C-";
 
 /// Time limit of a test. The slowest one that we offer the features for takes 60 s.
@@ -37,9 +40,15 @@ type Groups = BTreeMap<String, Vec<String>>;
 
 /// Runs the suite. Returns true if it ran; what fails in it is reported for the reader to judge.
 pub(crate) fn run(workspace: &Workspace, arguments: &CephArguments) -> Result<bool> {
-    let checkout =
-        arguments.path.canonicalize().with_context(|| format!("find {}", arguments.path.display()))?;
-    ensure!(checkout.join("s3tests").is_dir(), "{} is no checkout of ceph/s3-tests", checkout.display());
+    let checkout = arguments
+        .path
+        .canonicalize()
+        .with_context(|| format!("find {}", arguments.path.display()))?;
+    ensure!(
+        checkout.join("s3tests").is_dir(),
+        "{} is no checkout of ceph/s3-tests",
+        checkout.display()
+    );
     let groups = read_groups(&workspace.path("s3-tests/s3/ceph/groups.json"))?;
     let tests = select(&groups, &arguments.groups, arguments.keyword.as_deref())?;
 
@@ -60,10 +69,12 @@ pub(crate) fn run(workspace: &Workspace, arguments: &CephArguments) -> Result<bo
         false => Target::start_one(&binary, &directory, &template, &day)?,
     };
     let suite_config = directory.join("s3tests.conf");
-    std::fs::write(&suite_config, suite_config_for(&template, &target.s3)?).context("write s3tests.conf")?;
+    std::fs::write(&suite_config, suite_config_for(&template, &target.s3)?)
+        .context("write s3tests.conf")?;
 
     let watch = Stopwatch::start();
-    let runner = Runner { venv: &venv, checkout: &checkout, config: &suite_config, directory: &directory };
+    let runner =
+        Runner { venv: &venv, checkout: &checkout, config: &suite_config, directory: &directory };
     let (alone, together): (Vec<_>, Vec<_>) =
         tests.into_iter().partition(|test| ALONE.contains(&short_name(test)));
     let mut cases = runner.pytest("together", &together, &["-n", "4"])?;
@@ -97,7 +108,8 @@ impl Target {
     fn start_one(binary: &Path, directory: &Path, template: &str, day: &str) -> Result<Self> {
         let config = directory.join("server.toml");
         let users = server_config(template)?;
-        let text = format!("[s3]\nnew_buckets_open = true\n[om]\nlifecycle_day = \"{day}\"\n{users}");
+        let text =
+            format!("[s3]\nnew_buckets_open = true\n[om]\nlifecycle_day = \"{day}\"\n{users}");
         std::fs::write(&config, text).context("write the server's configuration")?;
         let log = directory.join("server.log");
         let server = Server::start(binary, &directory.join("data"), Some(&config), &log)?;
@@ -112,7 +124,8 @@ impl Target {
 
     fn start_cluster(binary: &Path, directory: &Path, template: &str, day: &str) -> Result<Self> {
         let shape = Shape { metas: 3, datanodes: 3, gateways: 2 };
-        let settings = [("FERROZONE_S3__NEW_BUCKETS_OPEN", "true"), ("FERROZONE_OM__LIFECYCLE_DAY", day)];
+        let settings =
+            [("FERROZONE_S3__NEW_BUCKETS_OPEN", "true"), ("FERROZONE_OM__LIFECYCLE_DAY", day)];
         let mut rig = Rig::create(binary, directory, shape, &settings)?;
         rig.configure(Role::Gateway, &server_config(template)?)?;
         rig.start_all()?;
@@ -129,7 +142,8 @@ impl Target {
 /// Creates the encryption keys that the suite names. `admin` makes a command of `ferrozone admin`.
 fn create_keys(template: &str, admin: impl Fn(&[&str]) -> Command) -> Result<()> {
     for name in ["kms_keyid", "kms_keyid2"] {
-        let key = ini_field(template, "s3 main", name).with_context(|| format!("[s3 main] has no {name}"))?;
+        let key = ini_field(template, "s3 main", name)
+            .with_context(|| format!("[s3 main] has no {name}"))?;
         let outcome = admin(&["encryption-key", "create", key])
             .output()
             .context("run ferrozone admin encryption-key")?;
@@ -160,7 +174,16 @@ impl Runner<'_> {
         std::fs::write(&list, tests.join("\n")).context("write the list of tests")?;
         let mut command = self.venv.command();
         command
-            .args(["-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", "-p", "no:warnings"])
+            .args([
+                "-m",
+                "pytest",
+                "-q",
+                "--tb=short",
+                "-p",
+                "no:cacheprovider",
+                "-p",
+                "no:warnings",
+            ])
             .arg(format!("--timeout={}", TEST_DEADLINE.as_secs()))
             .arg(format!("--junitxml={}", results.display()))
             .args(words)
@@ -168,7 +191,8 @@ impl Runner<'_> {
             .current_dir(self.checkout)
             .env("S3TEST_CONF", self.config)
             .stdout(
-                std::fs::File::create(self.directory.join(format!("{name}.out"))).context("keep output")?,
+                std::fs::File::create(self.directory.join(format!("{name}.out")))
+                    .context("keep output")?,
             );
         // Failing tests are the expected outcome of a suite that covers more than we offer.
         process::succeeds(&mut command)?;
@@ -240,8 +264,8 @@ fn server_config(template: &str) -> Result<String> {
 
 /// Returns how long a day lasts for the suite's tests of lifecycle rules.
 fn lifecycle_day(template: &str) -> Result<String> {
-    let seconds =
-        ini_field(template, "s3 main", "lc_debug_interval").context("[s3 main] has no lc_debug_interval")?;
+    let seconds = ini_field(template, "s3 main", "lc_debug_interval")
+        .context("[s3 main] has no lc_debug_interval")?;
     Ok(format!("{seconds}s"))
 }
 
@@ -264,7 +288,8 @@ fn ini_field<'a>(text: &'a str, section: &str, name: &str) -> Option<&'a str> {
         .map(|(_, value)| value.trim())
 }
 
-/// Returns the worst outcome of each test. A parametrised test passes only if each of its cases does.
+/// Returns the worst outcome of each test. A parametrised test passes only if each of its cases
+/// does.
 fn worst(cases: &[Case]) -> BTreeMap<&str, &Case> {
     let mut worst: BTreeMap<&str, &Case> = BTreeMap::new();
     for case in cases {
@@ -277,8 +302,9 @@ fn worst(cases: &[Case]) -> BTreeMap<&str, &Case> {
 }
 
 fn group_of(groups: &Groups) -> BTreeMap<&str, &str> {
-    let pairs =
-        groups.iter().flat_map(|(group, tests)| tests.iter().map(move |test| (short_name(test), group)));
+    let pairs = groups
+        .iter()
+        .flat_map(|(group, tests)| tests.iter().map(move |test| (short_name(test), group)));
     pairs.map(|(test, group)| (test, group.as_str())).collect()
 }
 
@@ -305,7 +331,8 @@ fn report(groups: &Groups, cases: &[Case], list_failed: bool) {
     if list_failed {
         for (name, case) in worst.iter().filter(|(_, case)| case.outcome != Outcome::Passed) {
             let group = group_of.get(name).copied().unwrap_or("unknown");
-            let message: String = case.message.lines().next().unwrap_or_default().chars().take(160).collect();
+            let message: String =
+                case.message.lines().next().unwrap_or_default().chars().take(160).collect();
             println!("  {:?} {group} {name}: {message}", case.outcome);
         }
     }
@@ -320,8 +347,11 @@ fn print_core(groups: &Groups, cases: &[Case]) {
         .filter(|(name, _)| group_of.get(*name).is_some_and(|group| group.starts_with(CORE)))
         .collect();
     let passed = core.iter().filter(|(_, case)| case.outcome == Outcome::Passed).count();
-    let known: usize =
-        groups.iter().filter(|(group, _)| group.starts_with(CORE)).map(|(_, tests)| tests.len()).sum();
+    let known: usize = groups
+        .iter()
+        .filter(|(group, _)| group.starts_with(CORE))
+        .map(|(_, tests)| tests.len())
+        .sum();
     println!("core: {passed} of {} run, {known} known", core.len());
 }
 
@@ -333,10 +363,11 @@ mod tests {
         Case { name: name.to_owned(), outcome, message: String::new() }
     }
 
-    const INI: &str = "[DEFAULT]\nport = 9000\n[s3 main]\nuser_id = m\ndisplay_name = main\nemail = m@e\n\
-        access_key = A\nsecret_key = S\n\n[s3 alt]\nuser_id = a\ndisplay_name = alt\nemail = a@e\n\
-        access_key = B\nsecret_key = T\n[s3 tenant]\nuser_id = t\ndisplay_name = tenant\nemail = t@e\n\
-        access_key = C\nsecret_key = U\n";
+    const INI: &str = "[DEFAULT]\nport = 9000\n[s3 main]\nuser_id = m\ndisplay_name = main\n\
+                       email = m@e\naccess_key = A\nsecret_key = S\n\n[s3 alt]\nuser_id = a\n\
+                       display_name = alt\nemail = a@e\naccess_key = B\nsecret_key = T\n[s3 \
+                       tenant]\nuser_id = t\ndisplay_name = tenant\nemail = t@e\naccess_key = C\n\
+                       secret_key = U\n";
 
     #[test]
     fn users_of_the_suite_become_ours() {
@@ -354,7 +385,8 @@ mod tests {
 
     #[test]
     fn a_parametrised_test_passes_only_with_all_its_cases() {
-        let cases = [case("t", Outcome::Passed), case("t", Outcome::Skipped), case("u", Outcome::Passed)];
+        let cases =
+            [case("t", Outcome::Passed), case("t", Outcome::Skipped), case("u", Outcome::Passed)];
         let worst = worst(&cases);
         assert_eq!(worst["t"].outcome, Outcome::Skipped);
         assert_eq!(worst["u"].outcome, Outcome::Passed);

@@ -7,10 +7,11 @@
 //!   faults, one per round: kill, stop, drop packets one way, fill a disk, fail an fsync, kill all at once
 //! ```
 //!
-//! Clients never retry. Clients must not notice that one datanode or one of several meta nodes is away, or that one of
-//! several meta nodes has a failing or full disk: a request that then fails or takes over 3 s fails the round. Other
-//! faults (a gateway away, a datanode's disk failing or full, everything down) may fail requests, but nothing may be
-//! lost or wrong. Each round prints which rule applied. A fault that could not be caused fails its round.
+//! Clients never retry. Clients must not notice that one datanode or one of several meta nodes is
+//! away, or that one of several meta nodes has a failing or full disk: a request that then fails or
+//! takes over 3 s fails the round. Other faults (a gateway away, a datanode's disk failing or full,
+//! everything down) may fail requests, but nothing may be lost or wrong. Each round prints which
+//! rule applied. A fault that could not be caused fails its round.
 //!
 //! Not here: the processes (`rig`), the rules (`checker`).
 
@@ -41,12 +42,14 @@ use crate::workspace::{Profile, Workspace};
 
 /// Maximum time of a request while one node is away.
 const REQUEST_LIMIT: Duration = Duration::from_secs(3);
-/// How long to wait for an fdatasync to fail as planned. A node gets load again only after SCM has given it containers.
-/// With three datanodes, and many containers opened lately, the excluded datanode waits a minute for that.
+/// How long to wait for an fdatasync to fail as planned. A node gets load again only after SCM has
+/// given it containers. With three datanodes, and many containers opened lately, the excluded
+/// datanode waits a minute for that.
 const SYNC_FAILS_WITHIN: Duration = Duration::from_secs(150);
 /// Time between two checks of a tracer's file.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
-/// A disk with less free space than this counts as full, because datanodes and logs write more at a time.
+/// A disk with less free space than this counts as full, because datanodes and logs write more at a
+/// time.
 const FULL_KIB: u64 = 1024;
 /// Maximum number of attempts to fill a disk. A node that deletes data meanwhile frees space again.
 const FILL_ATTEMPTS: usize = 5;
@@ -69,8 +72,8 @@ const WITNESS: &str = "x-ferrozone-witness";
 const VERSION: &str = "x-ferrozone-version";
 /// Size of the disk that is filled on a meta node.
 const SMALL_META_DISK: &str = "size=1500m";
-/// Size of the disk that is filled on a datanode. Overwritten data stays for the grace, so a smaller disk would always
-/// be nearly full, which would be a second fault in each round.
+/// Size of the disk that is filled on a datanode. Overwritten data stays for the grace, so a
+/// smaller disk would always be nearly full, which would be a second fault in each round.
 const SMALL_DATANODE_DISK: &str = "size=6g";
 
 /// Runs the test. Returns true if every round passed and the history is correct.
@@ -80,24 +83,32 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ChaosArguments) -> Result<b
     if directory.exists() {
         std::fs::remove_dir_all(&directory).context("remove the last run")?;
     }
-    let shape =
-        Shape { metas: arguments.metas, datanodes: usize::try_from(arguments.datanodes)?, gateways: 2 };
+    let shape = Shape {
+        metas: arguments.metas,
+        datanodes: usize::try_from(arguments.datanodes)?,
+        gateways: 2,
+    };
     let settings = [
         ("FERROZONE_S3__WITNESS", "true"),
         ("RUST_LOG", "info"),
         ("RUST_BACKTRACE", "1"),
-        // Short, so that deletions happen under faults and the disk does not fill, but longer than any request.
+        // Short, so that deletions happen under faults and the disk does not fill, but longer than
+        // any request.
         ("FERROZONE_OM__DELETE_GRACE", "2m"),
         ("FERROZONE_OM__LIFECYCLE_DAY", lifecycle::DAY),
     ];
     let mut rig = Rig::create(&binary, &directory, shape, &settings)?;
     let mounts = SmallDisks::mount(&rig)?;
     rig.start_all()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let load = Load::begin(&runtime, &rig)?;
     let mut rules = lifecycle::Rules::begin(&runtime, &rig)?;
     let mut dice = Dice::new(arguments.seed);
-    println!("{} meta nodes, {} datanodes, {} gateways", shape.metas, shape.datanodes, shape.gateways);
+    println!(
+        "{} meta nodes, {} datanodes, {} gateways",
+        shape.metas, shape.datanodes, shape.gateways
+    );
     let (mut passed, mut failed) = (0, 0);
     let mut strict = 0;
     let mut strict_since = 0;
@@ -134,7 +145,10 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ChaosArguments) -> Result<b
                 format!("FAILED: {} requests, first: {first}", troubles.len())
             }
         };
-        println!("round {round}: {fault:?}, {:.1} s, {judged}: {verdict}", watch.elapsed().as_secs_f64());
+        println!(
+            "round {round}: {fault:?}, {:.1} s, {judged}: {verdict}",
+            watch.elapsed().as_secs_f64()
+        );
         if outcome.is_err() {
             break;
         }
@@ -188,7 +202,9 @@ impl Fault {
                 Self::FullDisk(name, role)
             }
             // Low enough to fail soon, even if a pool of threads shares the work.
-            17 if role != Role::Gateway => Self::SyncFails(name, role, 20 + dice.below(200) as u32 / 4),
+            17 if role != Role::Gateway => {
+                Self::SyncFails(name, role, 20 + dice.below(200) as u32 / 4)
+            }
             18 => Self::KillAll,
             _ => Self::Kill(name, role),
         }
@@ -198,15 +214,25 @@ impl Fault {
     fn is_survivable(&self, metas: usize) -> bool {
         match self {
             // Without its only voter the whole group is away.
-            Self::Kill(_, Role::Meta) | Self::Stop(_, Role::Meta) | Self::OneWay(_, Role::Meta) => metas > 1,
-            Self::Kill(_, role) | Self::Stop(_, role) | Self::OneWay(_, role) => *role != Role::Gateway,
+            Self::Kill(_, Role::Meta) | Self::Stop(_, Role::Meta) | Self::OneWay(_, Role::Meta) => {
+                metas > 1
+            }
+            Self::Kill(_, role) | Self::Stop(_, role) | Self::OneWay(_, role) => {
+                *role != Role::Gateway
+            }
             Self::SyncFails(_, Role::Meta, _) | Self::FullDisk(_, Role::Meta) => metas > 1,
             Self::SyncFails(..) | Self::FullDisk(..) | Self::KillAll => false,
         }
     }
 }
 
-fn break_and_heal(rig: &mut Rig, binary: &Path, fault: &Fault, dice: &mut Dice, load: &Load) -> Result<()> {
+fn break_and_heal(
+    rig: &mut Rig,
+    binary: &Path,
+    fault: &Fault,
+    dice: &mut Dice,
+    load: &Load,
+) -> Result<()> {
     let hold = Duration::from_millis(1500 + dice.below(6000));
     match fault {
         Fault::Kill(name, role) => {
@@ -242,12 +268,28 @@ fn break_and_heal(rig: &mut Rig, binary: &Path, fault: &Fault, dice: &mut Dice, 
             std::fs::write(&trace, "").context("make the trace's file")?;
             let to = trace.display().to_string();
             let inject = format!("inject=fdatasync:error=EIO:when={count}");
-            // With this filter other system calls keep their speed. A node that is slow in everything is another fault.
-            let wrapper =
-                ["strace", "-f", "--seccomp-bpf", "-qq", "-o", &to, "-e", "trace=fdatasync", "-e", &inject];
+            // With this filter other system calls keep their speed. A node that is slow in
+            // everything is another fault.
+            let wrapper = [
+                "strace",
+                "-f",
+                "--seccomp-bpf",
+                "-qq",
+                "-o",
+                &to,
+                "-e",
+                "trace=fdatasync",
+                "-e",
+                &inject,
+            ];
             rig.start_under(name, &wrapper)?;
             let failed = || has_failed(&trace);
-            let seen = wait_until_every(LOOK_INTERVAL, "an fdatasync that fails", SYNC_FAILS_WITHIN, failed);
+            let seen = wait_until_every(
+                LOOK_INTERVAL,
+                "an fdatasync that fails",
+                SYNC_FAILS_WITHIN,
+                failed,
+            );
             if seen.is_ok() {
                 std::thread::sleep(hold);
             }
@@ -271,7 +313,8 @@ fn break_and_heal(rig: &mut Rig, binary: &Path, fault: &Fault, dice: &mut Dice, 
         }
     }
     load.avoid_nobody();
-    // The next fault must find a whole cluster, because surviving two faults at once is not promised.
+    // The next fault must find a whole cluster, because surviving two faults at once is not
+    // promised.
     wait_whole(rig, binary, WHOLE_AGAIN)
 }
 
@@ -292,7 +335,8 @@ fn has_failed(trace: &Path) -> Result<Option<()>> {
 /// Returns the free space on the disk of a directory.
 fn room_kib(directory: &Path) -> Result<u64> {
     let mut command = Command::new("df");
-    let outcome = command.args(["--output=avail", "-k"]).arg(directory).output().context("run df")?;
+    let outcome =
+        command.args(["--output=avail", "-k"]).arg(directory).output().context("run df")?;
     let text = String::from_utf8_lossy(&outcome.stdout);
     let room = text.lines().nth(1).and_then(|line| line.trim().parse().ok());
     room.with_context(|| format!("df of {}: {text}", directory.display()))
@@ -327,9 +371,10 @@ impl Wall {
     }
 
     fn rule(verb: &str, port: u16) -> Result<()> {
-        let rule =
-            ["INPUT", "-i", "lo", "-p", "tcp", "--dport", &port.to_string(), "-j", "DROP"].map(str::to_owned);
-        let status = Command::new("iptables").arg(verb).args(rule).status().context("run iptables")?;
+        let rule = ["INPUT", "-i", "lo", "-p", "tcp", "--dport", &port.to_string(), "-j", "DROP"]
+            .map(str::to_owned);
+        let status =
+            Command::new("iptables").arg(verb).args(rule).status().context("run iptables")?;
         ensure!(status.success(), "iptables {verb}: {status}");
         Ok(())
     }
@@ -361,8 +406,10 @@ impl SmallDisks {
             let data = rig.data(&name);
             std::fs::create_dir_all(&data).context("make a mount point")?;
             let size = if role == Role::Datanode { SMALL_DATANODE_DISK } else { SMALL_META_DISK };
-            let status =
-                Command::new("mount").args(["-t", "tmpfs", "-o", size, "tmpfs"]).arg(&data).status()?;
+            let status = Command::new("mount")
+                .args(["-t", "tmpfs", "-o", size, "tmpfs"])
+                .arg(&data)
+                .status()?;
             ensure!(status.success(), "mount {}: {status}", data.display());
             mounted.0.push(data);
         }
@@ -373,7 +420,12 @@ impl SmallDisks {
 impl Drop for SmallDisks {
     fn drop(&mut self) {
         for mount in &self.0 {
-            if !Command::new("umount").arg("-l").arg(mount).status().is_ok_and(|status| status.success()) {
+            if !Command::new("umount")
+                .arg("-l")
+                .arg(mount)
+                .status()
+                .is_ok_and(|status| status.success())
+            {
                 eprintln!("{} is left mounted", mount.display());
             }
         }
@@ -419,7 +471,9 @@ impl Load {
         let gateways = gateways?;
         let id_key = runtime.block_on(async {
             gateways[0].1.create_bucket(BUCKET, None).await.context("create the bucket")?;
-            versions::create_bucket(rig, &gateways[0].1).await.context("create the bucket with versions")
+            versions::create_bucket(rig, &gateways[0].1)
+                .await
+                .context("create the bucket with versions")
         })?;
         let shared = Arc::new(Shared {
             history: Mutex::default(),
@@ -432,8 +486,9 @@ impl Load {
             unanswered: AtomicU64::new(0),
             id_key,
         });
-        let clients =
-            (0..CLIENTS).map(|number| runtime.spawn(client(shared.clone(), number as u64))).collect();
+        let clients = (0..CLIENTS)
+            .map(|number| runtime.spawn(client(shared.clone(), number as u64)))
+            .collect();
         Ok(Self { shared, clients: Mutex::new(clients) })
     }
 
@@ -447,18 +502,21 @@ impl Load {
         *lock(&self.shared.avoided) = None;
     }
 
-    /// Begins a round while no fault is active. Every third one suspends the versioning of the bucket that has it.
+    /// Begins a round while no fault is active. Every third one suspends the versioning of the
+    /// bucket that has it.
     fn begin_round(&self, runtime: &tokio::runtime::Runtime, round: u64) {
         self.shared.round.store(round, Ordering::Release);
-        let set = self.shared.gateways[0].1.set_versioning(versions::BUCKET, !round.is_multiple_of(3));
+        let set =
+            self.shared.gateways[0].1.set_versioning(versions::BUCKET, !round.is_multiple_of(3));
         if let Err(error) = runtime.block_on(set) {
             let what = format!("the bucket's versioning cannot be set: {error}");
             lock(&self.shared.troubles).push(Trouble { asked_in: round, what });
         }
     }
 
-    /// Returns the requests that failed although they were sent in round `strict_since` or later, after the last fault
-    /// that may fail requests. A request that such a fault breaks may end a round later.
+    /// Returns the requests that failed although they were sent in round `strict_since` or later,
+    /// after the last fault that may fail requests. A request that such a fault breaks may end a
+    /// round later.
     fn end_round(&self, strict_since: u64) -> Vec<String> {
         let troubles = std::mem::take(&mut *lock(&self.shared.troubles));
         let counts = troubles.into_iter().filter(|trouble| trouble.asked_in >= strict_since);
@@ -500,7 +558,8 @@ async fn client(shared: Arc<Shared>, number: u64) {
             .map(|_| dice.below(count) as usize)
             .find(|at| lock(&shared.avoided).as_ref() != Some(&shared.gateways[*at].0));
         let Some(at) = at else { continue };
-        let ask = if dice.below(3) == 0 { known.draw_ask(&mut dice) } else { draw_ask(&mut dice, &seen) };
+        let ask =
+            if dice.below(3) == 0 { known.draw_ask(&mut dice) } else { draw_ask(&mut dice, &seen) };
         let answer = perform(&shared, at, ask.clone()).await;
         known.learn(&ask, &answer);
         match (&ask, &answer) {
@@ -541,10 +600,16 @@ async fn perform(shared: &Shared, at: usize, ask: Ask) -> Answer {
     let watch = Stopwatch::start();
     let (name, gateway) = &shared.gateways[at];
     let outcome = match &ask {
-        Ask::Put { key, condition, bytes, .. } => put(shared, gateway, id, *key, *condition, *bytes).await,
+        Ask::Put { key, condition, bytes, .. } => {
+            put(shared, gateway, id, *key, *condition, *bytes).await
+        }
         Ask::Delete { key } => delete(shared, gateway, *key).await,
-        Ask::Get { key } | Ask::Look { key, look: Look::Get } => get(shared, gateway, *key, None).await,
-        Ask::Look { key, look: Look::GetVersion(name) } => get(shared, gateway, *key, Some(*name)).await,
+        Ask::Get { key } | Ask::Look { key, look: Look::Get } => {
+            get(shared, gateway, *key, None).await
+        }
+        Ask::Look { key, look: Look::GetVersion(name) } => {
+            get(shared, gateway, *key, Some(*name)).await
+        }
         Ask::Look { key, look: Look::List } => versions::list_key(shared, gateway, *key).await,
         Ask::Look { key, look: Look::ListVersions } => versions::list(shared, gateway, *key).await,
         Ask::Restore { key, version } => versions::restore(shared, gateway, *key, *version).await,
@@ -579,7 +644,8 @@ fn key_name(key: KeyIndex) -> String {
 }
 
 fn number(headers: &HeaderMap, name: &str) -> Result<u64, Error> {
-    let value = headers.get(name).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
+    let value =
+        headers.get(name).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
     value.ok_or_else(|| Error::Response(format!("no {name} in the answer")))
 }
 
@@ -602,21 +668,27 @@ async fn put(
         Condition::IfMatch(op) => {
             let length = lock(&shared.history).bytes_of(op).unwrap_or(0);
             let etag = Etag::whole(Md5::digest(body_of(op, length)).into());
-            let value = HeaderValue::from_str(&format!("\"{etag}\"")).expect("an ETag fits a header");
+            let value =
+                HeaderValue::from_str(&format!("\"{etag}\"")).expect("an ETag fits a header");
             headers.insert("if-match", value);
         }
     }
-    match gateway.put_object_with(bucket_of(key), &key_name(key), Payload::from(body), headers).await {
+    match gateway
+        .put_object_with(bucket_of(key), &key_name(key), Payload::from(body), headers)
+        .await
+    {
         Ok(put) => written(shared, key, &put.headers, Some(id)),
-        Err(error) if matches!(error.s3().map(|error| error.status.as_u16()), Some(404 | 409 | 412)) => {
+        Err(error)
+            if matches!(error.s3().map(|error| error.status.as_u16()), Some(404 | 409 | 412)) =>
+        {
             Ok(Answer::Refused { current: None })
         }
         Err(error) => Err(error),
     }
 }
 
-/// Returns the answer to a write of `content`, or to a deletion if there is none. In the bucket with versions, both add a
-/// version.
+/// Returns the answer to a write of `content`, or to a deletion if there is none. In the bucket
+/// with versions, both add a version.
 fn written(
     shared: &Shared,
     key: KeyIndex,
@@ -649,10 +721,13 @@ async fn get(
     };
     let object = match found {
         Ok(object) => object,
-        Err(error) if error.is_not_found() || versions::is_marker(&error) => return Ok(Answer::Absent),
+        Err(error) if error.is_not_found() || versions::is_marker(&error) => {
+            return Ok(Answer::Absent);
+        }
         Err(error) => return Err(error),
     };
-    let (as_of, written) = (number(&object.head.headers, WITNESS)?, number(&object.head.headers, VERSION)?);
+    let (as_of, written) =
+        (number(&object.head.headers, WITNESS)?, number(&object.head.headers, VERSION)?);
     let shown = versions::name(shared, key, &object.head.headers)?;
     let etag = object.head.etag().and_then(Etag::parse);
     let body: Bytes = object.bytes(LARGE_BYTES_MAX as usize + 1).await?;
@@ -667,7 +742,9 @@ async fn get(
     }
     Ok(match shown {
         None => Answer::Found { content, version: written, as_of },
-        Some(name) => Answer::Shown { versions: vec![Version { name, content: Some(content) }], as_of },
+        Some(name) => {
+            Answer::Shown { versions: vec![Version { name, content: Some(content) }], as_of }
+        }
     })
 }
 
@@ -692,7 +769,8 @@ async fn list(shared: &Shared, gateway: &S3Client) -> Result<Answer, Error> {
             let content = Etag::parse(&entry.etag).and_then(|etag| history.content_of(&etag));
             match (key, content) {
                 (Some(key), Some(content)) => keys.push((key, content)),
-                _ => lock(&shared.wrong).push(format!("a listing shows {entry:?}, which nobody wrote")),
+                _ => lock(&shared.wrong)
+                    .push(format!("a listing shows {entry:?}, which nobody wrote")),
             }
         }
         let until = page.next_continuation_token.as_ref().and(keys.last().map(|(key, _)| *key));
@@ -741,7 +819,11 @@ mod tests {
             (Fault::Kill(name(), Role::Gateway), false, false),
             (Fault::KillAll, false, false),
         ] {
-            assert_eq!((fault.is_survivable(3), fault.is_survivable(1)), (of_three, of_one), "{fault:?}");
+            assert_eq!(
+                (fault.is_survivable(3), fault.is_survivable(1)),
+                (of_three, of_one),
+                "{fault:?}"
+            );
         }
     }
 
@@ -757,7 +839,9 @@ mod tests {
         assert_eq!(has_failed(&trace).unwrap(), Some(()));
         assert!(room_kib(&dir).unwrap() > 0);
         let nowhere = dir.join("none/filler");
-        assert!(fill(&nowhere, || Ok(FULL_KIB)).unwrap_err().to_string().contains("1024 KiB are left"));
+        assert!(
+            fill(&nowhere, || Ok(FULL_KIB)).unwrap_err().to_string().contains("1024 KiB are left")
+        );
         fill(&nowhere, || Ok(0)).unwrap();
         std::fs::remove_dir_all(&dir).unwrap();
     }

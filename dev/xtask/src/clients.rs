@@ -1,7 +1,9 @@
-//! `cargo xtask clients`: installs more clients and SDKs below `target/clients`, and runs s3-tests/clients/sdks.
+//! `cargo xtask clients`: installs more clients and SDKs below `target/clients`, and runs
+//! s3-tests/clients/sdks.
 //!
-//! It is no part of `test` or `ci`, because it installs some GB from the registries of seven languages. The tests build
-//! the clients themselves, and skip those whose compiler or package manager is missing.
+//! It is no part of `test` or `ci`, because it installs some GB from the registries of seven
+//! languages. The tests build the clients themselves, and skip those whose compiler or package
+//! manager is missing.
 
 use anyhow::Result;
 

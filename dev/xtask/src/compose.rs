@@ -11,8 +11,8 @@ use crate::process;
 use crate::venv::Venv;
 use crate::workspace::{Profile, Workspace};
 
-/// The small run of the full CI. It ends in time whatever happens. Most of its time is for making a base image, if
-/// none can be pulled.
+/// The small run of the full CI. It ends in time whatever happens. Most of its time is for making a
+/// base image, if none can be pulled.
 const SMALL_FILES: u64 = 200;
 const SMALL_MEGABYTES: u64 = 20;
 const SMALL_DEADLINE_S: u64 = 480;
@@ -27,19 +27,25 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ComposeArguments) -> Result
     compose(workspace, &binary, [arguments.files, arguments.megabytes, arguments.deadline])
 }
 
-/// Runs a small test with the server that the other tests have already built. Returns true if it passed.
+/// Runs a small test with the server that the other tests have already built. Returns true if it
+/// passed.
 pub(crate) fn run_small(workspace: &Workspace) -> Result<bool> {
     let binary = workspace.build_server(Profile::Dev)?;
     compose(workspace, &binary, [SMALL_FILES, SMALL_MEGABYTES, SMALL_DEADLINE_S])
 }
 
-fn compose(workspace: &Workspace, binary: &Path, [files, megabytes, deadline]: [u64; 3]) -> Result<bool> {
+fn compose(
+    workspace: &Workspace,
+    binary: &Path,
+    [files, megabytes, deadline]: [u64; 3],
+) -> Result<bool> {
     // Use the environment of s3-tests/, which has the aws command.
     let requirements = ["s3-tests/requirements.txt", "s3-tests/requirements-clients.txt"];
     let venv = Venv::ready(workspace, &requirements.map(|file| workspace.path(file)), &[])?;
     let mut command = venv.command();
     command.arg(workspace.path("s3-tests/faults/compose.py")).arg("--binary").arg(binary);
-    for (name, value) in [("--files", files), ("--megabytes", megabytes), ("--deadline", deadline)] {
+    for (name, value) in [("--files", files), ("--megabytes", megabytes), ("--deadline", deadline)]
+    {
         command.arg(name).arg(value.to_string());
     }
     process::succeeds(&mut command)

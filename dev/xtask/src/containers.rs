@@ -49,8 +49,9 @@ impl Replica {
 }
 
 impl Container {
-    /// Returns whether it is healthy and has at least this many good replicas. If it is closed, their datanodes must
-    /// confirm that. The replica of an open container only appears with the first block written to it.
+    /// Returns whether it is healthy and has at least this many good replicas. If it is closed,
+    /// their datanodes must confirm that. The replica of an open container only appears with the
+    /// first block written to it.
     pub(crate) fn is_whole(&self, replicas: usize) -> bool {
         let stands = |replica: &&Replica| match self.state.as_str() {
             "Open" => replica.state == "valid" && replica.liveness == "live",
@@ -61,7 +62,9 @@ impl Container {
 
     /// Returns the replica on a datanode if it is valid.
     pub(crate) fn on(&self, datanode: &str) -> Option<&Replica> {
-        self.replicas.iter().find(|replica| replica.datanode == datanode && replica.state == "valid")
+        self.replicas
+            .iter()
+            .find(|replica| replica.datanode == datanode && replica.state == "valid")
     }
 }
 
@@ -121,7 +124,8 @@ impl Asker<'_> {
     /// Returns all datanodes.
     pub(crate) fn datanodes(&self, rig: &Rig) -> Result<Vec<Datanode>> {
         let all = self.json(rig, &["datanode", "list"])?;
-        let text = |value: &Value| value.as_str().map(str::to_owned).context("a datanode lacks a field");
+        let text =
+            |value: &Value| value.as_str().map(str::to_owned).context("a datanode lacks a field");
         all.as_array()
             .context("a list of datanodes")?
             .iter()
@@ -132,8 +136,8 @@ impl Asker<'_> {
             .collect()
     }
 
-    /// Waits until every container has this many healthy replicas and the cluster reports no problem. While a new
-    /// leader is being found there may be no answer, so it asks again.
+    /// Waits until every container has this many healthy replicas and the cluster reports no
+    /// problem. While a new leader is being found there may be no answer, so it asks again.
     pub(crate) fn wait_whole(
         &self,
         rig: &Rig,

@@ -1,7 +1,8 @@
-//! Objects whose bytes follow from their number, so that many gigabytes can be compared without keeping a copy.
+//! Objects whose bytes follow from their number, so that many gigabytes can be compared without
+//! keeping a copy.
 //!
-//! An object consists of slices of one buffer, each from another offset. So a chunk that is shifted, repeated or from
-//! another object is noticed.
+//! An object consists of slices of one buffer, each from another offset. So a chunk that is
+//! shifted, repeated or from another object is noticed.
 //!
 //! Not here: what happens to the cluster meanwhile (`repair`, `replace`).
 
@@ -15,7 +16,8 @@ use tokio::task::JoinSet;
 /// Maximum number of objects written or read at once.
 const CONCURRENCY: usize = 4;
 const CHUNK_BYTES: usize = 1 << 20;
-/// Steps between the offsets of chunks and of objects. They are primes, so that offsets repeat late.
+/// Steps between the offsets of chunks and of objects. They are primes, so that offsets repeat
+/// late.
 const CHUNK_STRIDE: u64 = 104_729;
 const OBJECT_STRIDE: u64 = 15_485_863;
 
@@ -29,13 +31,17 @@ pub(crate) struct Corpus {
 }
 
 impl Corpus {
-    /// Makes a corpus of at least `bytes`, in objects of `object_bytes`. Bodies of two prefixes differ.
+    /// Makes a corpus of at least `bytes`, in objects of `object_bytes`. Bodies of two prefixes
+    /// differ.
     pub(crate) fn new(prefix: &str, bytes: u64, object_bytes: u64) -> Self {
-        let mut state = prefix.bytes().fold(1_u64, |state, byte| state.wrapping_mul(31) + u64::from(byte));
+        let mut state =
+            prefix.bytes().fold(1_u64, |state, byte| state.wrapping_mul(31) + u64::from(byte));
         let mut buffer = Vec::with_capacity(2 * CHUNK_BYTES);
         while buffer.len() < 2 * CHUNK_BYTES {
             // Knuth's MMIX generator. The buffer need not be random, but it must not repeat itself.
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
             buffer.extend_from_slice(&(state >> 16).to_be_bytes());
         }
         Self {
@@ -69,7 +75,10 @@ impl Corpus {
         self.each(client, bucket, |corpus, client, bucket, number| async move {
             let key = corpus.key(number);
             let payload = Payload::chunks(corpus.chunks(number));
-            client.put_object(&bucket, &key, payload).await.with_context(|| format!("put {key}"))?;
+            client
+                .put_object(&bucket, &key, payload)
+                .await
+                .with_context(|| format!("put {key}"))?;
             Ok(())
         })
         .await
@@ -79,14 +88,16 @@ impl Corpus {
     pub(crate) async fn compare(&self, client: &S3Client, bucket: &str) -> Result<()> {
         self.each(client, bucket, |corpus, client, bucket, number| async move {
             let key = corpus.key(number);
-            let mut answer = client.get_object(&bucket, &key).await.with_context(|| format!("get {key}"))?;
+            let mut answer =
+                client.get_object(&bucket, &key).await.with_context(|| format!("get {key}"))?;
             let mut wanted = corpus.chunks(number).into_iter();
             let mut rest = Bytes::new();
             while let Some(mut got) = answer.chunk().await.with_context(|| format!("read {key}"))? {
                 while !got.is_empty() {
                     if rest.is_empty() {
-                        rest =
-                            wanted.next().with_context(|| format!("{key} is longer than it was written"))?;
+                        rest = wanted
+                            .next()
+                            .with_context(|| format!("{key} is longer than it was written"))?;
                     }
                     let length = got.len().min(rest.len());
                     ensure!(
@@ -95,7 +106,10 @@ impl Corpus {
                     );
                 }
             }
-            ensure!(rest.is_empty() && wanted.next().is_none(), "{key} is shorter than it was written");
+            ensure!(
+                rest.is_empty() && wanted.next().is_none(),
+                "{key} is shorter than it was written"
+            );
             Ok(())
         })
         .await
@@ -161,7 +175,9 @@ mod tests {
         assert_eq!(parse_size("5GiB"), Ok(5 << 30));
         assert_eq!(parse_size("12"), Ok(12));
         assert!(
-            parse_size("5GB").is_err() && parse_size("MiB").is_err() && parse_size("99999999999GiB").is_err()
+            parse_size("5GB").is_err()
+                && parse_size("MiB").is_err()
+                && parse_size("99999999999GiB").is_err()
         );
     }
 }

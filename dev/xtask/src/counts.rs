@@ -37,7 +37,8 @@ impl Counts {
     pub(crate) fn of_cargo_line(line: &str) -> Option<Self> {
         let (_, rest) = line.strip_prefix("test result: ")?.split_once(". ")?;
         let count = |word: &str| {
-            rest.split(';').find_map(|part| part.trim().strip_suffix(word)?.trim().parse::<u64>().ok())
+            rest.split(';')
+                .find_map(|part| part.trim().strip_suffix(word)?.trim().parse::<u64>().ok())
         };
         Some(Self { passed: count("passed")?, failed: count("failed")? })
     }
@@ -96,8 +97,9 @@ pub(crate) fn read_junit(path: &Path) -> Result<Vec<Case>> {
 
 /// Counts the outcomes of cases. A skipped case counts as neither.
 pub(crate) fn sum(cases: &[Case]) -> Counts {
-    let count =
-        |wanted: &[Outcome]| cases.iter().filter(|case| wanted.contains(&case.outcome)).count() as u64;
+    let count = |wanted: &[Outcome]| {
+        cases.iter().filter(|case| wanted.contains(&case.outcome)).count() as u64
+    };
     Counts { passed: count(&[Outcome::Passed]), failed: count(&[Outcome::Failed, Outcome::Error]) }
 }
 
@@ -148,7 +150,8 @@ mod tests {
 
     #[test]
     fn cargo_result_lines_are_read() {
-        let line = "test result: FAILED. 12 passed; 3 failed; 0 ignored; 0 measured; 1 filtered out; finished in 0.01s";
+        let line = "test result: FAILED. 12 passed; 3 failed; 0 ignored; 0 measured; 1 filtered \
+                    out; finished in 0.01s";
         assert_eq!(Counts::of_cargo_line(line), Some(Counts { passed: 12, failed: 3 }));
         assert_eq!(Counts::of_cargo_line("test a::b ... ok"), None);
     }

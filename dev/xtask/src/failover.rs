@@ -1,7 +1,8 @@
 //! Measures how long writes stop when a leader is killed.
 //!
-//! A client writes one small object after another through a gateway, each with its own deadline. In every round OM's
-//! leader is killed with SIGKILL. The result is the time from the kill to the next acknowledged write.
+//! A client writes one small object after another through a gateway, each with its own deadline. In
+//! every round OM's leader is killed with SIGKILL. The result is the time from the kill to the next
+//! acknowledged write.
 //!
 //! Not here: other faults of a cluster (`chaos`).
 
@@ -88,7 +89,8 @@ fn leader(binary: &std::path::Path, rig: &Rig, gateway: &str) -> Result<String> 
         if !outcome.status.success() {
             return Ok(None);
         }
-        let shown: Value = serde_json::from_slice(&outcome.stdout).context("read ferrozone admin")?;
+        let shown: Value =
+            serde_json::from_slice(&outcome.stdout).context("read ferrozone admin")?;
         let Some(members) = shown.get("members").and_then(Value::as_array) else {
             bail!("ferrozone admin om members has none: {shown}");
         };

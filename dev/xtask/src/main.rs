@@ -1,11 +1,12 @@
-//! Build tooling: `cargo xtask test | ci | tidy | s3-tests | restart-million | chaos | failover | repair | replace |
-//! compose-test | clients | bench-om | bench-cluster | bench-keys | package`.
+//! Build tooling: `cargo xtask test | ci | tidy | s3-tests | restart-million | chaos | failover |
+//! repair | replace | compose-test | clients | bench-om | bench-cluster | bench-keys | package`.
 //!
-//! Everything that a fresh machine needs beyond Rust and Python 3 is made here (a Python venv under `target/`), so that
-//! the README's commands are the whole set-up. Each command that runs tests ends with the line `N passed, N failed`,
-//! and its exit code says the same.
+//! Everything that a fresh machine needs beyond Rust and Python 3 is made here (a Python venv under
+//! `target/`), so that the README's commands are the whole set-up. Each command that runs tests
+//! ends with the line `N passed, N failed`, and its exit code says the same.
 //!
-//! Not here: the comparison of `docs/benchmarks.md` (`dev/bench/compare.py`, `ferrozone bench`) and the tests themselves.
+//! Not here: the comparison of `docs/benchmarks.md` (`dev/bench/compare.py`, `ferrozone bench`) and
+//! the tests themselves.
 
 mod bench;
 mod ceph;
@@ -53,9 +54,11 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run the Rust tests, some seeds of the simulator, and s3-tests/ against a server built from this tree.
+    /// Run the Rust tests, some seeds of the simulator, and s3-tests/ against a server built from
+    /// this tree.
     Test(TestArguments),
-    /// Check format, tidy and Clippy, then run `test --smoke`. With `--full`, run every check and test.
+    /// Check format, tidy and Clippy, then run `test --smoke`. With `--full`, run every check and
+    /// test.
     Ci(CiArguments),
     /// Check the rules of CONTRIBUTING.md that no compiler checks.
     Tidy,
@@ -63,23 +66,28 @@ enum Command {
     S3Tests(CephArguments),
     /// Measure a published build on a quiet machine: restart, idle memory, memory under uploads.
     RestartMillion(MillionArguments),
-    /// Break a cluster of real processes under load and check the answers that clients got. Needs root.
+    /// Break a cluster of real processes under load and check the answers that clients got. Needs
+    /// root.
     Chaos(ChaosArguments),
     /// Kill the leader again and again, and measure the time until writes go on.
     Failover(FailoverArguments),
-    /// Lose a datanode for good, and measure how long and how fast its data is copied until three datanodes have it.
+    /// Lose a datanode for good, and measure how long and how fast its data is copied until three
+    /// datanodes have it.
     Repair(RepairArguments),
     /// Let a datanode and a meta node lose their disks, and replace each by two commands.
     Replace(ReplaceArguments),
-    /// Run the compose file and sync a tree while containers are killed. Needs root if no engine runs.
+    /// Run the compose file and sync a tree while containers are killed. Needs root if no engine
+    /// runs.
     ComposeTest(ComposeArguments),
     /// Measure commits of keys through three voters of OM at full load.
     BenchOm(bench::om::Arguments),
     /// Measure PUT and GET through gateways and three replicas at full load.
     BenchCluster(bench::cluster::Arguments),
-    /// Measure OM with one voter and millions of keys: rate, memory, files, listings, restart after SIGKILL.
+    /// Measure OM with one voter and millions of keys: rate, memory, files, listings, restart after
+    /// SIGKILL.
     BenchKeys(bench::keys::Arguments),
-    /// Install more clients and SDKs of several languages, and test them against the server of this tree.
+    /// Install more clients and SDKs of several languages, and test them against the server of this
+    /// tree.
     Clients(ClientsArguments),
     /// Run the commands of docs/operations.md, tutorial.md and clients.md on loopback.
     Operations(OperationsArguments),
@@ -227,7 +235,8 @@ pub(crate) struct TestArguments {
     /// Also run a short test of a cluster and one in a browser, as `ci` does. Needs chromium.
     #[arg(long)]
     smoke: bool,
-    /// Run every test: slow ones, more seeds, other programs' clients, HTTP between the roles, a cluster, the manual.
+    /// Run every test: slow ones, more seeds, other programs' clients, HTTP between the roles, a
+    /// cluster, the manual.
     #[arg(long)]
     full: bool,
     /// Only the Rust tests.
@@ -266,7 +275,8 @@ pub(crate) struct CephArguments {
     /// Only tests whose name contains this.
     #[arg(short, long, value_name = "WORD")]
     keyword: Option<String>,
-    /// Use three meta nodes, three datanodes and two gateways, and test through one of the gateways.
+    /// Use three meta nodes, three datanodes and two gateways, and test through one of the
+    /// gateways.
     #[arg(long)]
     cluster: bool,
 }
@@ -351,14 +361,14 @@ fn run(command: Command) -> Result<bool> {
         Command::Operations(arguments) => operations::run(&workspace, &arguments),
         Command::Package(arguments) => package::run(&workspace, &arguments),
         Command::RestartMillion(arguments) => million::run(&workspace, &arguments),
-        Command::BenchOm(arguments) => {
-            bench::optimised(&workspace, &arguments.common, || bench::om::run(&workspace, &arguments))
-        }
-        Command::BenchCluster(arguments) => {
-            bench::optimised(&workspace, &arguments.common, || bench::cluster::run(&workspace, &arguments))
-        }
-        Command::BenchKeys(arguments) => {
-            bench::optimised(&workspace, &arguments.common, || bench::keys::run(&workspace, &arguments))
-        }
+        Command::BenchOm(arguments) => bench::optimised(&workspace, &arguments.common, || {
+            bench::om::run(&workspace, &arguments)
+        }),
+        Command::BenchCluster(arguments) => bench::optimised(&workspace, &arguments.common, || {
+            bench::cluster::run(&workspace, &arguments)
+        }),
+        Command::BenchKeys(arguments) => bench::optimised(&workspace, &arguments.common, || {
+            bench::keys::run(&workspace, &arguments)
+        }),
     }
 }

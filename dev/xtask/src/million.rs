@@ -1,8 +1,9 @@
-//! Checks limits of a published build (profile `dist`) on a quiet machine: restart with a million keys, idle memory, and
-//! memory under large uploads.
+//! Checks limits of a published build (profile `dist`) on a quiet machine: restart with a million
+//! keys, idle memory, and memory under large uploads.
 //!
-//! Each check prints its figure and its limit, and fails the run if the figure is too high. The load comes through
-//! `s3-client` with as many connections as a busy client has. Bodies are unsigned, because only the server is measured.
+//! Each check prints its figure and its limit, and fails the run if the figure is too high. The
+//! load comes through `s3-client` with as many connections as a busy client has. Bodies are
+//! unsigned, because only the server is measured.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +30,8 @@ const CLIENTS: usize = 64;
 const UPLOAD_BYTES: usize = 256 << 20;
 /// Size of the chunk that uploads repeat.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Time between two checks of the memory during uploads. A shorter peak comes from the allocator, not from the server.
+/// Time between two checks of the memory during uploads. A shorter peak comes from the allocator,
+/// not from the server.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 const BUCKET: &str = "million";
@@ -47,7 +49,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &MillionArguments) -> Result
     std::fs::create_dir_all(&directory).context("make the run's directory")?;
     let rig = Rig { binary, data: directory.join("data"), log: directory.join("server.log") };
     ensure!(!rig.data.exists(), "{} exists: a fresh directory is needed", rig.data.display());
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start tokio")?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start tokio")?;
 
     let all = !arguments.idle && !arguments.uploads;
     let mut within = true;
@@ -113,7 +116,8 @@ impl Rig {
         Ok(highest <= UPLOADS_LIMIT_MIB)
     }
 
-    /// Measures the time from the start of a new process to its first answers, after SIGKILL with many keys.
+    /// Measures the time from the start of a new process to its first answers, after SIGKILL with
+    /// many keys.
     fn restart(&self, runtime: &tokio::runtime::Runtime, keys: u64) -> Result<bool> {
         let (server, client) = self.start()?;
         server.wait_ready()?;
@@ -130,8 +134,8 @@ impl Rig {
         wait_until("a signed GET after the restart", Duration::from_secs(120), || {
             Ok(runtime.block_on(client.head_object(BUCKET, &last)).is_ok().then_some(()))
         })?;
-        let body =
-            runtime.block_on(async { client.get_object(BUCKET, &last).await?.bytes(CHUNK_BYTES).await })?;
+        let body = runtime
+            .block_on(async { client.get_object(BUCKET, &last).await?.bytes(CHUNK_BYTES).await })?;
         let served = watch.elapsed();
         ensure!(body == last.as_bytes(), "the last key has other bytes after the restart");
         println!(
@@ -177,7 +181,10 @@ async fn load(client: &S3Client, keys: u64) -> Result<()> {
                 }
                 let name = key(number);
                 let body = Payload::from(name.clone().into_bytes());
-                client.put_object(BUCKET, &name, body).await.with_context(|| format!("put {name}"))?;
+                client
+                    .put_object(BUCKET, &name, body)
+                    .await
+                    .with_context(|| format!("put {name}"))?;
             }
         });
     }

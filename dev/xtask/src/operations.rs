@@ -1,4 +1,5 @@
-//! Runs the commands of the operations manual, the tutorial and the client examples. See `s3-tests/cli/operations.py`.
+//! Runs the commands of the operations manual, the tutorial and the client examples. See
+//! `s3-tests/cli/operations.py`.
 
 use anyhow::{Context, Result};
 

@@ -1,4 +1,5 @@
-//! `cargo xtask package`: makes a Debian package of the program, its manual, completions, configuration and systemd unit.
+//! `cargo xtask package`: makes a Debian package of the program, its manual, completions,
+//! configuration and systemd unit.
 //!
 //! The fixed files are in `dev/package/`. `dpkg-deb`, which every Debian machine has, packs them.
 
@@ -38,7 +39,11 @@ pub(crate) fn run(workspace: &Workspace, arguments: &PackageArguments) -> Result
     let binary = tree.join("usr/bin/ferrozone");
     // Only debuggers read what this removes.
     process::run(Command::new("strip").arg("-g").arg(&binary))?;
-    install("usr/lib/systemd/system/ferrozone.service", &read("dev/package/ferrozone.service")?, 0o644)?;
+    install(
+        "usr/lib/systemd/system/ferrozone.service",
+        &read("dev/package/ferrozone.service")?,
+        0o644,
+    )?;
     install("usr/lib/sysusers.d/ferrozone.conf", &read("dev/package/sysusers.conf")?, 0o644)?;
     install("etc/ferrozone/node.toml", &read("dev/package/node.toml")?, 0o644)?;
     install("usr/share/doc/ferrozone/copyright", &read("LICENSE")?, 0o644)?;
@@ -79,8 +84,10 @@ pub(crate) fn run(workspace: &Workspace, arguments: &PackageArguments) -> Result
 }
 
 fn printed(binary: &Path, words: &[&str]) -> Result<Vec<u8>> {
-    let done =
-        Command::new(binary).args(words).output().with_context(|| format!("run {}", binary.display()))?;
+    let done = Command::new(binary)
+        .args(words)
+        .output()
+        .with_context(|| format!("run {}", binary.display()))?;
     match done.status.success() {
         true => Ok(done.stdout),
         false => bail!("{words:?} failed: {}", String::from_utf8_lossy(&done.stderr)),

@@ -24,11 +24,14 @@ pub(crate) fn succeeds(command: &mut Command) -> Result<bool> {
     Ok(status.success())
 }
 
-/// Prints and runs a command, and passes each line of its output to `each_line`, too. Returns whether it succeeded.
+/// Prints and runs a command, and passes each line of its output to `each_line`, too. Returns
+/// whether it succeeded.
 pub(crate) fn tee(command: &mut Command, mut each_line: impl FnMut(&str)) -> Result<bool> {
     eprintln!("+ {}", shown(command));
-    let mut child =
-        command.stdout(Stdio::piped()).spawn().with_context(|| format!("start {}", shown(command)))?;
+    let mut child = command
+        .stdout(Stdio::piped())
+        .spawn()
+        .with_context(|| format!("start {}", shown(command)))?;
     let stdout = child.stdout.take().context("the child has no standard output")?;
     for line in BufReader::new(stdout).split(b'\n') {
         let line = line.context("read the child's output")?;

@@ -1,11 +1,13 @@
-//! Measures how long it takes after the loss of a datanode until all its data is on three datanodes again.
+//! Measures how long it takes after the loss of a datanode until all its data is on three datanodes
+//! again.
 //!
 //! ```text
 //!   load through a gateway -> the fullest datanode gets SIGKILL -> given up -> its containers sealed and copied
 //!     -> every container has three healthy replicas -> all others that had them are killed too -> every byte is read back
 //! ```
 //!
-//! The last reads can only be answered by new replicas, so these are really compared and not just reported as healthy.
+//! The last reads can only be answered by new replicas, so these are really compared and not just
+//! reported as healthy.
 //!
 //! Not here: what operators do to replace a node (`replace`).
 
@@ -24,7 +26,8 @@ use crate::workspace::{Profile, Workspace};
 const BUCKET: &str = "repair";
 const OBJECT_BYTES: u64 = 16 << 20;
 const REPLICAS: usize = 3;
-/// Maximum time for the repair. It is twice the time for 5 GiB at the slowest bandwidth that is worth measuring.
+/// Maximum time for the repair. It is twice the time for 5 GiB at the slowest bandwidth that is
+/// worth measuring.
 const REPAIR_DEADLINE: Duration = Duration::from_secs(900);
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time until SCM reports a change. Reports come with heartbeats, every second.
@@ -37,14 +40,17 @@ pub(crate) fn run(workspace: &Workspace, arguments: &RepairArguments) -> Result<
     if directory.exists() {
         std::fs::remove_dir_all(&directory).context("remove the last run")?;
     }
-    // Repair starts soon after the loss, because the length of that wait is a setting and not worth measuring.
+    // Repair starts soon after the loss, because the length of that wait is a setting and not worth
+    // measuring.
     let mut settings = vec![
         ("FERROZONE_SCM__STALE_AFTER", "3s"),
         ("FERROZONE_SCM__DEAD_AFTER", "6s"),
         ("FERROZONE_SCM__REPAIR_DELAY", "0s"),
         ("RUST_LOG", "info"),
     ];
-    settings.extend(arguments.bandwidth.as_deref().map(|limit| ("FERROZONE_SCM__REPAIR_BANDWIDTH", limit)));
+    settings.extend(
+        arguments.bandwidth.as_deref().map(|limit| ("FERROZONE_SCM__REPAIR_BANDWIDTH", limit)),
+    );
     let shape = Shape { metas: 3, datanodes: REPLICAS + 1, gateways: 1 };
     let mut rig = Rig::create(&binary, &directory, shape, &settings)?;
     rig.start_all()?;
@@ -66,7 +72,8 @@ fn measure(rig: &mut Rig, asker: &Asker<'_>, bytes: u64) -> Result<()> {
     let gateway = rig.names(Role::Gateway)[0].clone();
     let client = rig.client(&gateway, 8)?;
     runtime.block_on(client.create_bucket(BUCKET, None)).context("create the bucket")?;
-    // Write a little more than asked for, because the last container may not be on the fullest datanode.
+    // Write a little more than asked for, because the last container may not be on the fullest
+    // datanode.
     let corpus = Corpus::new("object", bytes + bytes / 64, OBJECT_BYTES);
     let watch = Stopwatch::start();
     runtime.block_on(corpus.write(&client, BUCKET))?;
@@ -87,8 +94,11 @@ fn measure(rig: &mut Rig, asker: &Asker<'_>, bytes: u64) -> Result<()> {
         })?;
     let datanodes = asker.datanodes(rig)?;
     let name = node_of(&datanodes, &victim)?;
-    let held: u64 =
-        before.iter().filter_map(|container| container.on(&victim)).map(|replica| replica.used_bytes).sum();
+    let held: u64 = before
+        .iter()
+        .filter_map(|container| container.on(&victim))
+        .map(|replica| replica.used_bytes)
+        .sum();
     let count = before.iter().filter(|container| container.on(&victim).is_some()).count();
     rig.kill(&name)?;
     let watch = Stopwatch::start();
@@ -97,7 +107,8 @@ fn measure(rig: &mut Rig, asker: &Asker<'_>, bytes: u64) -> Result<()> {
 
     let dead = wait_until_every(LOOK_INTERVAL, "the datanode given up", REPORT_DEADLINE, || {
         let all = asker.datanodes(rig)?;
-        let is_dead = all.iter().any(|datanode| datanode.id == victim && datanode.liveness == "dead");
+        let is_dead =
+            all.iter().any(|datanode| datanode.id == victim && datanode.liveness == "dead");
         Ok(is_dead.then(|| watch.elapsed()))
     })?;
     println!("given up after {:.1} s", dead.as_secs_f64());
@@ -107,8 +118,11 @@ fn measure(rig: &mut Rig, asker: &Asker<'_>, bytes: u64) -> Result<()> {
         .map(|container| container.container)
         .collect();
     let mut begun = None;
-    let after =
-        wait_until_every(LOOK_INTERVAL, "three healthy replicas of everything", REPAIR_DEADLINE, || {
+    let after = wait_until_every(
+        LOOK_INTERVAL,
+        "three healthy replicas of everything",
+        REPAIR_DEADLINE,
+        || {
             let containers = asker.containers(rig)?;
             let is_copying = |container: &&crate::containers::Container| {
                 container.replicas.iter().any(|replica| replica.state == "copying")
@@ -116,30 +130,41 @@ fn measure(rig: &mut Rig, asker: &Asker<'_>, bytes: u64) -> Result<()> {
             if begun.is_none() && containers.iter().any(|container| is_copying(&container)) {
                 begun = Some(watch.elapsed());
             }
-            let is_done =
-                containers.iter().filter(|container| lost.contains(&container.container)).all(|container| {
-                    let healthy = container.replicas.iter().filter(|replica| replica.is_sealed_healthy());
+            let is_done = containers
+                .iter()
+                .filter(|container| lost.contains(&container.container))
+                .all(|container| {
+                    let healthy =
+                        container.replicas.iter().filter(|replica| replica.is_sealed_healthy());
                     healthy.filter(|replica| replica.datanode != victim).count() >= REPLICAS
                 });
             Ok(is_done.then_some(containers))
-        })?;
+        },
+    )?;
     let done = watch.elapsed();
     let copying = done.saturating_sub(begun.unwrap_or(dead));
     println!(
-        "{} again on {REPLICAS} datanodes after {:.1} s, of them {:.1} s of copying: {:.0} MiB/s, copied, read back and counted valid",
+        "{} again on {REPLICAS} datanodes after {:.1} s, of them {:.1} s of copying: {:.0} \
+         MiB/s, copied, read back and counted valid",
         gib(held),
         done.as_secs_f64(),
         copying.as_secs_f64(),
         mib_per_second(held, copying)
     );
 
-    // Read from the datanode that gained the most containers. If it has every byte, the copies are real.
+    // Read from the datanode that gained the most containers. If it has every byte, the copies are
+    // real.
     let gained = |id: &String| {
-        let lay =
-            |container: u64| before.iter().any(|old| old.container == container && old.on(id).is_some());
-        after.iter().filter(|container| container.on(id).is_some() && !lay(container.container)).count()
+        let lay = |container: u64| {
+            before.iter().any(|old| old.container == container && old.on(id).is_some())
+        };
+        after
+            .iter()
+            .filter(|container| container.on(id).is_some() && !lay(container.container))
+            .count()
     };
-    let living = datanodes.iter().filter(|datanode| datanode.id != victim).map(|datanode| &datanode.id);
+    let living =
+        datanodes.iter().filter(|datanode| datanode.id != victim).map(|datanode| &datanode.id);
     let heir = living.max_by_key(|id| gained(id)).context("a datanode is left")?;
     ensure!(gained(heir) > 0, "no datanode has gained a container");
     let heir = node_of(&datanodes, heir)?;

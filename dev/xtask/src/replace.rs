@@ -1,4 +1,5 @@
-//! Tests that a node that has lost its disks can be replaced by two commands while the cluster goes on serving.
+//! Tests that a node that has lost its disks can be replaced by two commands while the cluster goes
+//! on serving.
 //!
 //! ```text
 //!   datanode   ferrozone server --config node.toml          (on empty disks)
@@ -7,9 +8,9 @@
 //!              ferrozone admin replace-node LOST node.toml
 //! ```
 //!
-//! Afterwards the cluster no longer lists the lost node, every container has three healthy replicas, and every byte is
-//! as it was written. The new node also does its part: the data is read from the new datanode alone, and writes succeed
-//! with the new voter while another one is down.
+//! Afterwards the cluster no longer lists the lost node, every container has three healthy
+//! replicas, and every byte is as it was written. The new node also does its part: the data is read
+//! from the new datanode alone, and writes succeed with the new voter while another one is down.
 //!
 //! Not here: how fast copies are made (`repair`).
 
@@ -161,9 +162,14 @@ impl<'a> Stage<'a> {
 
         let containers = self.asker.wait_whole(rig, REPLICAS, WHOLE)?;
         let datanodes = self.asker.datanodes(rig)?;
-        ensure!(datanodes.len() == REPLICAS, "there are {} datanodes: {datanodes:?}", datanodes.len());
+        ensure!(
+            datanodes.len() == REPLICAS,
+            "there are {} datanodes: {datanodes:?}",
+            datanodes.len()
+        );
         ensure!(datanodes.iter().all(|one| one.id != lost.id), "the lost datanode is still known");
-        let fresh = datanodes.iter().find(|one| one.node == node).context("the new datanode is unknown")?;
+        let fresh =
+            datanodes.iter().find(|one| one.node == node).context("the new datanode is unknown")?;
         println!(
             "whole after {:.1} s: {} containers with {REPLICAS} healthy replicas each",
             watch.elapsed().as_secs_f64(),
@@ -201,7 +207,8 @@ impl<'a> Stage<'a> {
         let watch = Stopwatch::start();
         let fresh = format!("{lost}-new");
         println!(
-            "+ ferrozone cluster add-node --from cluster --host ... --roles om,scm,admin --name {fresh}"
+            "+ ferrozone cluster add-node --from cluster --host ... --roles om,scm,admin --name \
+             {fresh}"
         );
         let config = rig.add_in_place_of(&lost, &fresh, "om,scm,admin")?;
         rig.start(&fresh)?;
@@ -215,8 +222,11 @@ impl<'a> Stage<'a> {
         self.compare()?;
 
         // With one of the old nodes down, there is no majority without the new one.
-        let other =
-            rig.names(Role::Meta).into_iter().find(|name| *name != fresh).context("another meta node")?;
+        let other = rig
+            .names(Role::Meta)
+            .into_iter()
+            .find(|name| *name != fresh)
+            .context("another meta node")?;
         rig.kill(&other)?;
         self.write("with the new voter", bytes / 4)?;
         self.compare()?;
@@ -240,7 +250,9 @@ impl<'a> Stage<'a> {
                 .block_on(client.put_object(BUCKET, &key, payload))
                 .with_context(|| format!("put {key}"))?;
             if number % 500 == 499 {
-                let first = self.group(rig, "om")?["log_first_index"].as_u64().context("log_first_index")?;
+                let first = self.group(rig, "om")?["log_first_index"]
+                    .as_u64()
+                    .context("log_first_index")?;
                 if first > 1 {
                     return Ok(first);
                 }
@@ -258,20 +270,25 @@ impl<'a> Stage<'a> {
         })
     }
 
-    /// Waits until the group has three voters that answer and have all entries. One must be `fresh` and none `lost`.
+    /// Waits until the group has three voters that answer and have all entries. One must be `fresh`
+    /// and none `lost`.
     fn check_group(&self, rig: &Rig, group: &str, lost: &str, fresh: &str) -> Result<()> {
         let mut seen = Value::Null;
         let waited = wait_until_every(LOOK_INTERVAL, &format!("{group} whole"), READY, || {
             seen = self.group(rig, group)?;
             let members = seen["members"].as_array().context("a group has members")?;
-            let names: Vec<&str> =
-                members.iter().filter_map(|member| member.pointer("/member/node")?.as_str()).collect();
+            let names: Vec<&str> = members
+                .iter()
+                .filter_map(|member| member.pointer("/member/node")?.as_str())
+                .collect();
             ensure!(!names.contains(&lost), "{group} still has {lost}");
             ensure!(names.contains(&fresh), "{group} has no {fresh}");
             let last = seen["log_last_index"].as_u64().context("log_last_index")?;
             let is_level = |member: &&Value| {
                 let is_heard = member["is_leader"] == true || member["is_active"] == true;
-                is_heard && member["role"] == "voter" && member["match_index"].as_u64() >= Some(last)
+                is_heard
+                    && member["role"] == "voter"
+                    && member["match_index"].as_u64() >= Some(last)
             };
             Ok((members.len() == 3 && members.iter().filter(is_level).count() == 3).then_some(()))
         });

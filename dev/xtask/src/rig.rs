@@ -1,4 +1,5 @@
-//! A cluster of real processes on loopback, made by `ferrozone cluster init`, for tools that break or measure it.
+//! A cluster of real processes on loopback, made by `ferrozone cluster init`, for tools that break
+//! or measure it.
 //!
 //! ```text
 //!   meta nodes, datanodes, gateways: one process each, ports of their own, a directory each under DIR/data
@@ -34,7 +35,8 @@ const START_DEADLINE: Duration = Duration::from_secs(60);
 /// Time limit of a client's request. A request that takes longer counts as failed.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Maximum number of attempts to find free ports. On a busy machine, ports in a row are often taken.
+/// Maximum number of attempts to find free ports. On a busy machine, ports in a row are often
+/// taken.
 const ATTEMPTS_MAX: usize = 1000;
 /// The first port to try.
 const PORT_FIRST: u16 = 20_000;
@@ -93,14 +95,19 @@ pub(crate) struct Rig {
 }
 
 impl Rig {
-    /// Makes the files of a cluster in a fresh directory. Every process gets `settings` as environment variables.
+    /// Makes the files of a cluster in a fresh directory. Every process gets `settings` as
+    /// environment variables.
     pub(crate) fn create(
         binary: &Path,
         directory: &Path,
         shape: Shape,
         settings: &[(&str, &str)],
     ) -> Result<Self> {
-        ensure!(!directory.join("cluster").exists(), "{} holds a cluster already", directory.display());
+        ensure!(
+            !directory.join("cluster").exists(),
+            "{} holds a cluster already",
+            directory.display()
+        );
         std::fs::create_dir_all(directory.join("log")).context("make the rig's directory")?;
         let mut ports = Ports::default();
         let roles = std::iter::repeat_n(Role::Meta, shape.metas)
@@ -110,7 +117,8 @@ impl Rig {
         let mut nodes = Vec::new();
         for role in roles {
             let of_role = hosts.entry(role).or_default();
-            // `cluster init` uses three ports in a row: S3, operators and internal. The last one names the node.
+            // `cluster init` uses three ports in a row: S3, operators and internal. The last one
+            // names the node.
             let first = ports.three()?;
             let at = |offset: u16| format!("127.0.0.1:{}", first + offset);
             of_role.push(at(2));
@@ -119,12 +127,25 @@ impl Rig {
         }
         let list = |role: Role| hosts.get(&role).map(|hosts| hosts.join(",")).unwrap_or_default();
         let mut init = Command::new(binary);
-        init.args(["cluster", "init", "--hosts", &list(Role::Meta), "--datanodes", &list(Role::Datanode)]);
+        init.args([
+            "cluster",
+            "init",
+            "--hosts",
+            &list(Role::Meta),
+            "--datanodes",
+            &list(Role::Datanode),
+        ]);
         init.args(["--gateways", &list(Role::Gateway), "--out"]).arg(directory.join("cluster"));
         let outcome = init.output().with_context(|| format!("run {}", binary.display()))?;
-        ensure!(outcome.status.success(), "cluster init: {}", String::from_utf8_lossy(&outcome.stderr));
-        let settings =
-            settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        ensure!(
+            outcome.status.success(),
+            "cluster init: {}",
+            String::from_utf8_lossy(&outcome.stderr)
+        );
+        let settings = settings
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect();
         Ok(Self { binary: binary.to_owned(), directory: directory.to_owned(), nodes, settings })
     }
 
@@ -132,8 +153,10 @@ impl Rig {
     pub(crate) fn configure(&self, role: Role, text: &str) -> Result<()> {
         for name in self.names(role) {
             let file = self.directory.join("cluster").join(name).join("node.toml");
-            let kept = std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
-            std::fs::write(&file, kept + text).with_context(|| format!("write {}", file.display()))?;
+            let kept = std::fs::read_to_string(&file)
+                .with_context(|| format!("read {}", file.display()))?;
+            std::fs::write(&file, kept + text)
+                .with_context(|| format!("write {}", file.display()))?;
         }
         Ok(())
     }
@@ -174,7 +197,8 @@ impl Rig {
     pub(crate) fn start_under(&mut self, name: &str, wrapper: &[&str]) -> Result<()> {
         let (data, log) = (self.data(name), self.log(name));
         std::fs::create_dir_all(&data).context("make a node's directory")?;
-        let out = File::options().create(true).append(true).open(&log).context("open a node's log")?;
+        let out =
+            File::options().create(true).append(true).open(&log).context("open a node's log")?;
         let config = self.directory.join("cluster").join(name).join("node.toml");
         let binary = self.binary.clone();
         let settings = self.settings.clone();
@@ -225,7 +249,8 @@ impl Rig {
     /// Sends a node a signal: `STOP`, `CONT`, `TERM`.
     pub(crate) fn signal(&mut self, name: &str, signal: &str) -> Result<()> {
         let Some(child) = &self.node(name)?.child else { bail!("{name} is down") };
-        let outcome = Command::new("kill").arg(format!("-{signal}")).arg(child.id().to_string()).status()?;
+        let outcome =
+            Command::new("kill").arg(format!("-{signal}")).arg(child.id().to_string()).status()?;
         ensure!(outcome.success(), "kill -{signal} {name}: {outcome}");
         Ok(())
     }
@@ -241,15 +266,21 @@ impl Rig {
         Ok(true)
     }
 
-    /// Deletes the data of a node that is down, as if it had new disks. The files that `cluster init` made stay.
+    /// Deletes the data of a node that is down, as if it had new disks. The files that
+    /// `cluster init` made stay.
     pub(crate) fn wipe(&mut self, name: &str) -> Result<()> {
         ensure!(!self.is_running(name)?, "{name} runs");
         std::fs::remove_dir_all(self.data(name)).context("wipe a node")
     }
 
-    /// Makes the files of a new node at the address of node `old`, which it replaces in this rig. Returns its
-    /// node.toml.
-    pub(crate) fn add_in_place_of(&mut self, old: &str, name: &str, roles: &str) -> Result<PathBuf> {
+    /// Makes the files of a new node at the address of node `old`, which it replaces in this rig.
+    /// Returns its node.toml.
+    pub(crate) fn add_in_place_of(
+        &mut self,
+        old: &str,
+        name: &str,
+        roles: &str,
+    ) -> Result<PathBuf> {
         let (binary, cluster) = (self.binary.clone(), self.directory.join("cluster"));
         let node = self.node(old)?;
         ensure!(node.child.is_none(), "{old} runs");
@@ -257,7 +288,11 @@ impl Rig {
         command.args(["cluster", "add-node", "--from"]).arg(&cluster);
         command.args(["--host", &node.internal, "--roles", roles, "--name", name]);
         let outcome = command.output().context("run ferrozone cluster add-node")?;
-        ensure!(outcome.status.success(), "cluster add-node: {}", String::from_utf8_lossy(&outcome.stderr));
+        ensure!(
+            outcome.status.success(),
+            "cluster add-node: {}",
+            String::from_utf8_lossy(&outcome.stderr)
+        );
         node.name = name.to_owned();
         Ok(cluster.join(name).join("node.toml"))
     }
@@ -266,20 +301,23 @@ impl Rig {
     pub(crate) fn kill_traced(&mut self, name: &str) -> Result<()> {
         if let Some(child) = &self.node(name)?.child {
             // This fails if the node has ended by itself, which does no harm.
-            let _ = Command::new("pkill").args(["-KILL", "-P"]).arg(child.id().to_string()).status();
+            let _ =
+                Command::new("pkill").args(["-KILL", "-P"]).arg(child.id().to_string()).status();
         }
         self.kill(name)
     }
 
     /// Returns `http://host:port` of a gateway.
     pub(crate) fn s3(&self, name: &str) -> Result<String> {
-        let node = self.nodes.iter().find(|node| node.name == name).context("there is no such gateway")?;
+        let node =
+            self.nodes.iter().find(|node| node.name == name).context("there is no such gateway")?;
         Ok(format!("http://{}", node.s3))
     }
 
     /// Returns the port on which a node answers other nodes.
     pub(crate) fn internal_port(&self, name: &str) -> Result<u16> {
-        let node = self.nodes.iter().find(|node| node.name == name).context("there is no such node")?;
+        let node =
+            self.nodes.iter().find(|node| node.name == name).context("there is no such node")?;
         node.internal.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).context("a port")
     }
 
@@ -296,7 +334,8 @@ impl Rig {
 
     /// Adds the arguments of a `ferrozone admin` command that asks a node's operators' port.
     pub(crate) fn admin(&self, command: &mut Command, name: &str, words: &[&str]) {
-        let admin = self.nodes.iter().find(|node| node.name == name).map_or("", |node| node.admin.as_str());
+        let admin =
+            self.nodes.iter().find(|node| node.name == name).map_or("", |node| node.admin.as_str());
         command
             .arg("admin")
             .args(["--admin", &format!("http://{admin}"), "--cluster-file"])
@@ -341,14 +380,16 @@ impl Rig {
         let file = self.directory.join("cluster").join(name).join("credentials.json");
         let text = std::fs::read(&file).with_context(|| format!("read {}", file.display()))?;
         let value: Value = serde_json::from_slice(&text).context("credentials.json")?;
-        let field =
-            |field: &str| value[field].as_str().map(str::to_owned).context("credentials.json lacks a field");
+        let field = |field: &str| {
+            value[field].as_str().map(str::to_owned).context("credentials.json lacks a field")
+        };
         Ok((field("access_key")?, field("secret_key")?))
     }
 
     /// Returns a client of a gateway that never retries, so that every failure is seen.
     pub(crate) fn client(&self, name: &str, connections: usize) -> Result<S3Client> {
-        let endpoint: Endpoint = self.s3(name)?.parse().map_err(|error| anyhow::anyhow!("{error}"))?;
+        let endpoint: Endpoint =
+            self.s3(name)?.parse().map_err(|error| anyhow::anyhow!("{error}"))?;
         Ok(S3Client::new(Config {
             credentials: Some(self.credentials()?),
             connections,
@@ -379,14 +420,15 @@ struct Ports {
 }
 
 impl Ports {
-    /// Returns the first of three free ports in a row. They are below the range that outgoing connections use, so that
-    /// a node that was down finds its port free when it returns.
+    /// Returns the first of three free ports in a row. They are below the range that outgoing
+    /// connections use, so that a node that was down finds its port free when it returns.
     fn three(&mut self) -> Result<u16> {
         // Rigs that run at the same time start their search at different ports.
         let mut port = PORT_FIRST + (std::process::id() % 1000) as u16 * 8;
         for _ in 0..ATTEMPTS_MAX {
-            let listeners: Vec<TcpListener> =
-                (port..port + 3).filter_map(|port| TcpListener::bind(("127.0.0.1", port)).ok()).collect();
+            let listeners: Vec<TcpListener> = (port..port + 3)
+                .filter_map(|port| TcpListener::bind(("127.0.0.1", port)).ok())
+                .collect();
             if listeners.len() == 3 {
                 self.held.extend(listeners);
                 return Ok(port);

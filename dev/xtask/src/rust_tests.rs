@@ -16,7 +16,8 @@ use crate::workspace::Workspace;
 /// Tests in a module with this name take long or depend on timing. Only a full run includes them.
 const SLOW_MODULE: &str = "slow::";
 
-/// The seed of property tests in a quick run, so that a failure comes from the change. A full run draws new seeds.
+/// The seed of property tests in a quick run, so that a failure comes from the change. A full run
+/// draws new seeds.
 const PROPERTY_SEED: &str = "1";
 
 /// Maximum number of test programs that run at once. Each of them starts a thread for every core.
@@ -44,7 +45,8 @@ pub(crate) fn build(workspace: &Workspace) -> Result<Vec<TestProgram>> {
     for message in serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>() {
         let message = message.context("read cargo's messages")?;
         if message["profile"]["test"] == true {
-            let path = |field| message[field].as_str().map(PathBuf::from).context("cargo names no path");
+            let path =
+                |field| message[field].as_str().map(PathBuf::from).context("cargo names no path");
             let directory = path("manifest_path")?.with_file_name("");
             programs.push(TestProgram { executable: path("executable")?, directory });
         }
@@ -53,7 +55,8 @@ pub(crate) fn build(workspace: &Workspace) -> Result<Vec<TestProgram>> {
     Ok(programs)
 }
 
-/// Runs the programs. It prints one line for each that passes, and the whole output of each that fails.
+/// Runs the programs. It prints one line for each that passes, and the whole output of each that
+/// fails.
 pub(crate) fn run(programs: &[TestProgram], is_full: bool) -> Result<Counts> {
     let next = AtomicUsize::new(0);
     let work = || {
@@ -62,7 +65,8 @@ pub(crate) fn run(programs: &[TestProgram], is_full: bool) -> Result<Counts> {
             .sum::<Result<Counts>>()
     };
 
-    let at_once = std::thread::available_parallelism().map_or(1, NonZero::get).min(PROGRAMS_AT_ONCE_MAX);
+    let at_once =
+        std::thread::available_parallelism().map_or(1, NonZero::get).min(PROGRAMS_AT_ONCE_MAX);
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..at_once).map(|_| scope.spawn(work)).collect();
         workers.into_iter().map(|worker| worker.join().unwrap_or(Ok(Counts::BROKEN_STEP))).sum()
@@ -80,13 +84,18 @@ impl TestProgram {
         let output = command.output().with_context(|| format!("run {name}"))?;
 
         let printed = String::from_utf8_lossy(&output.stdout);
-        let summary = printed.lines().rev().find_map(|line| Some((line, Counts::of_cargo_line(line)?)));
+        let summary =
+            printed.lines().rev().find_map(|line| Some((line, Counts::of_cargo_line(line)?)));
         if let (Some((line, counts)), true) = (summary, output.status.success()) {
             println!("{name}: {line}");
             return Ok(counts);
         }
 
-        println!("{name} FAILED ({}):\n{printed}{}", output.status, String::from_utf8_lossy(&output.stderr));
+        println!(
+            "{name} FAILED ({}):\n{printed}{}",
+            output.status,
+            String::from_utf8_lossy(&output.stderr)
+        );
         Ok(summary
             .map(|(_, counts)| counts)
             .filter(|counts| counts.failed > 0)

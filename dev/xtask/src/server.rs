@@ -14,7 +14,8 @@ use serde_json::Value;
 
 use crate::stopwatch::wait_until;
 
-/// Maximum time of a start. It is far above the 3 s that are promised, to tell a slow start from a failed one.
+/// Maximum time of a start. It is far above the 3 s that are promised, to tell a slow start from a
+/// failed one.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
 /// A running server.
@@ -27,12 +28,18 @@ pub(crate) struct Server {
 
 impl Server {
     /// Starts `binary` on `data` and waits until it has written its addresses.
-    pub(crate) fn start(binary: &Path, data: &Path, config: Option<&Path>, log: &Path) -> Result<Self> {
+    pub(crate) fn start(
+        binary: &Path,
+        data: &Path,
+        config: Option<&Path>,
+        log: &Path,
+    ) -> Result<Self> {
         let endpoints = data.join("endpoints.json");
         if endpoints.exists() {
             std::fs::remove_file(&endpoints).context("remove the last run's endpoints.json")?;
         }
-        let out = File::options().create(true).append(true).open(log).context("open the server's log")?;
+        let out =
+            File::options().create(true).append(true).open(log).context("open the server's log")?;
         let mut command = Command::new(binary);
         command
             .arg("server")
@@ -91,8 +98,8 @@ impl Drop for Server {
 
 /// Returns the resident memory of a process in bytes.
 pub(crate) fn resident_bytes(pid: u32) -> Result<u64> {
-    let status =
-        std::fs::read_to_string(format!("/proc/{pid}/status")).context("read the server's memory")?;
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
+        .context("read the server's memory")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
     let kib: u64 = line.trim().trim_end_matches("kB").trim().parse().context("parse VmRSS")?;
     Ok(kib * 1024)
@@ -121,7 +128,10 @@ pub(crate) fn credentials(binary: &Path, data: &Path) -> Result<Credentials> {
     }
     let answer: Value = serde_json::from_slice(&output.stdout).context("read ferrozone env")?;
     let field = |name: &str| {
-        answer[name].as_str().map(str::to_owned).with_context(|| format!("ferrozone env has no {name}"))
+        answer[name]
+            .as_str()
+            .map(str::to_owned)
+            .with_context(|| format!("ferrozone env has no {name}"))
     };
     Ok(Credentials {
         access_key: field("access_key")?,
@@ -141,14 +151,20 @@ pub(crate) fn is_ready(address: &str) -> bool {
     get(address, "/healthz/ready").is_ok()
 }
 
-/// Returns the answer of `http://address` for a path, with head and body. Any status but 200 is an error.
+/// Returns the answer of `http://address` for a path, with head and body. Any status but 200 is an
+/// error.
 pub(crate) fn get(address: &str, path: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).context("connect")?;
     stream.set_read_timeout(Some(START_DEADLINE)).context("limit the wait")?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").context("ask")?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")
+        .context("ask")?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).context("read the answer")?;
     let answer = String::from_utf8_lossy(&answer).into_owned();
-    ensure!(answer.starts_with("HTTP/1.1 200"), "{path}: {}", answer.lines().next().unwrap_or_default());
+    ensure!(
+        answer.starts_with("HTTP/1.1 200"),
+        "{path}: {}",
+        answer.lines().next().unwrap_or_default()
+    );
     Ok(answer)
 }

@@ -10,7 +10,8 @@ use anyhow::Result;
 use crate::counts::Counts;
 use crate::stopwatch::Stopwatch;
 
-/// The stages that have run. `Display` gives a table of them, and then the line `N passed, N failed`.
+/// The stages that have run. `Display` gives a table of them, and then the line
+/// `N passed, N failed`.
 #[derive(Debug, Default)]
 pub(crate) struct Stages(Vec<Stage>);
 
@@ -22,10 +23,12 @@ struct Stage {
 }
 
 impl Stages {
-    /// Runs a stage of tests. An error counts as one failure, and so does a stage that finds no test.
+    /// Runs a stage of tests. An error counts as one failure, and so does a stage that finds no
+    /// test.
     pub(crate) fn test(&mut self, name: &str, run: impl FnOnce() -> Result<Counts>) {
-        let or_broken =
-            |&counts: &Counts| if counts == Counts::default() { Counts::BROKEN_STEP } else { counts };
+        let or_broken = |&counts: &Counts| {
+            if counts == Counts::default() { Counts::BROKEN_STEP } else { counts }
+        };
         self.run(name, run, or_broken);
     }
 

@@ -1,6 +1,7 @@
 //! Measures elapsed time and waits for conditions.
 //!
-//! Nothing here waits for a fixed time: `wait_until` waits for a condition and gives up at a deadline.
+//! Nothing here waits for a fixed time: `wait_until` waits for a condition and gives up at a
+//! deadline.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,10 @@ pub(crate) struct Stopwatch(Instant);
 
 impl Stopwatch {
     /// Starts the stopwatch.
-    #[expect(clippy::disallowed_methods, reason = "a build tool measures; nothing here is replayed")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a build tool measures; nothing here is replayed"
+    )]
     pub(crate) fn start() -> Self {
         Self(Instant::now())
     }
@@ -23,13 +27,15 @@ impl Stopwatch {
     }
 }
 
-/// Calls `ask` again and again until it returns an answer. After `deadline` it fails with an error that names `what`.
+/// Calls `ask` again and again until it returns an answer. After `deadline` it fails with an error
+/// that names `what`.
 pub(crate) fn wait_until<T>(
     what: &str,
     deadline: Duration,
     ask: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
-    /// Time between two calls. Short compared with what is measured, long compared with the cost of asking.
+    /// Time between two calls. Short compared with what is measured, long compared with the cost of
+    /// asking.
     const PAUSE: Duration = Duration::from_millis(5);
     wait_until_every(PAUSE, what, deadline, ask)
 }

@@ -1,4 +1,5 @@
-//! `cargo xtask test`: the Rust tests, seeds of the simulator, and s3-tests/ against the server of this tree.
+//! `cargo xtask test`: the Rust tests, seeds of the simulator, and s3-tests/ against the server of
+//! this tree.
 //!
 //! ```text
 //!                        test                  test --smoke, ci      test --full, ci --full
@@ -11,10 +12,11 @@
 //!   the manual           -                     -                     its commands
 //! ```
 //!
-//! `test` is for each change. It needs neither root nor a browser, and none of its tests may depend on timing.
+//! `test` is for each change. It needs neither root nor a browser, and none of its tests may depend
+//! on timing.
 //!
-//! Everything uses the dev build. Its debug assertions are worth more here than speed, and all parts share its crates.
-//! Only the simulator of a full run is optimised.
+//! Everything uses the dev build. Its debug assertions are worth more here than speed, and all
+//! parts share its crates. Only the simulator of a full run is optimised.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -31,12 +33,14 @@ use crate::venv::Venv;
 use crate::workspace::{Profile, Workspace};
 use crate::{OperationsArguments, TestArguments};
 
-/// Arguments of the simulator for each run of `test`. Fixed seeds, so that a failure comes from the change.
+/// Arguments of the simulator for each run of `test`. Fixed seeds, so that a failure comes from the
+/// change.
 const SOME_SEEDS: &[&str] = &["--seeds", "1..11", "--minutes", "1"];
 const MORE_SEEDS: &[&str] = &["--seeds", "11..41", "--minutes", "1"];
 /// Power, networks and disks fail in these. Two runs of a seed must give the same result.
 const SEEDS_TWICE: &[&str] = &["--seeds", "201..205", "--minutes", "2", "--twice"];
-/// A simulator that finds nothing proves nothing: each planted bug must be caught at its known seed.
+/// A simulator that finds nothing proves nothing: each planted bug must be caught at its known
+/// seed.
 const PLANTED_BUGS: &[&str] = &["--planted"];
 
 /// Arguments of pytest that select the tests for each change.
@@ -71,10 +75,15 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut
 
     if with_rust {
         stages.test("Rust tests", || rust_tests::run(&programs.tests, arguments.full));
-        let runs: &[_] =
-            if arguments.full { &[SOME_SEEDS, MORE_SEEDS, SEEDS_TWICE, PLANTED_BUGS] } else { &[SOME_SEEDS] };
+        let runs: &[_] = if arguments.full {
+            &[SOME_SEEDS, MORE_SEEDS, SEEDS_TWICE, PLANTED_BUGS]
+        } else {
+            &[SOME_SEEDS]
+        };
         for words in runs {
-            stages.test(&format!("simulator {}", words.join(" ")), || simulator(&programs.simulator, words));
+            stages.test(&format!("simulator {}", words.join(" ")), || {
+                simulator(&programs.simulator, words)
+            });
         }
     }
     if !arguments.rust_only {
@@ -83,13 +92,20 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut
 }
 
 /// Runs the stages that test the server from outside.
-fn run_python(workspace: &Workspace, arguments: &TestArguments, server: &Path, stages: &mut Stages) {
+fn run_python(
+    workspace: &Workspace,
+    arguments: &TestArguments,
+    server: &Path,
+    stages: &mut Stages,
+) {
     let is_selected = arguments.over.is_some() || !arguments.pytest.is_empty();
     let mut requirements = vec![workspace.path("s3-tests/requirements.txt")];
     if is_selected || arguments.full || arguments.smoke {
         requirements.push(workspace.path("s3-tests/requirements-clients.txt"));
     }
-    let Some(venv) = stages.prepare("Python packages", || Venv::ready(workspace, &requirements, &[])) else {
+    let Some(venv) =
+        stages.prepare("Python packages", || Venv::ready(workspace, &requirements, &[]))
+    else {
         return;
     };
 
@@ -172,8 +188,11 @@ pub(crate) fn counted(workspace: &Workspace, name: &str, mut command: Command) -
         .arg(format!("--junitxml={}", results.display()))
         .current_dir(workspace.path("s3-tests"));
     let succeeded = process::succeeds(&mut command)?;
-    let mut counts =
-        if results.exists() { counts::sum(&counts::read_junit(&results)?) } else { Counts::default() };
+    let mut counts = if results.exists() {
+        counts::sum(&counts::read_junit(&results)?)
+    } else {
+        Counts::default()
+    };
     if !succeeded && counts.failed == 0 {
         counts += Counts::BROKEN_STEP;
     }

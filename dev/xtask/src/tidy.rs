@@ -1,7 +1,8 @@
 //! Checks the rules of CONTRIBUTING.md that no compiler checks.
 //!
-//! Each rule is a function that returns findings. A finding is a sentence that names the place. Tidy is a test: it has
-//! no switches, and its only exceptions are written beside the rule with their reason.
+//! Each rule is a function that returns findings. A finding is a sentence that names the place.
+//! Tidy is a test: it has no switches, and its only exceptions are written beside the rule with
+//! their reason.
 //!
 //! Not here: what clippy bans (`clippy.toml`), and formatting (rustfmt).
 

@@ -1,7 +1,8 @@
 //! A Python environment of pinned packages, made on first use.
 //!
-//! It is stored under `target/` in a directory named by a hash of its requirements, so changed requirements make a new
-//! one. A marker file is written last, so that an incomplete environment is made again.
+//! It is stored under `target/` in a directory named by a hash of its requirements, so changed
+//! requirements make a new one. A marker file is written last, so that an incomplete environment is
+//! made again.
 
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};
@@ -21,8 +22,13 @@ pub(crate) struct Venv {
 
 impl Venv {
     /// Makes or reuses the environment for these requirement files and additional packages.
-    pub(crate) fn ready(workspace: &Workspace, requirements: &[PathBuf], packages: &[&str]) -> Result<Self> {
-        let directory = workspace.target(&format!("venv/{:016x}", fingerprint(requirements, packages)?));
+    pub(crate) fn ready(
+        workspace: &Workspace,
+        requirements: &[PathBuf],
+        packages: &[&str],
+    ) -> Result<Self> {
+        let directory =
+            workspace.target(&format!("venv/{:016x}", fingerprint(requirements, packages)?));
         let venv = Self { directory };
         let marker = venv.directory.join("complete");
         if marker.exists() {
@@ -35,7 +41,8 @@ impl Venv {
             install.arg("-r").arg(file);
         }
         install.args(packages);
-        process::run(&mut install).context("install Python packages (pip needs to reach a package index)")?;
+        process::run(&mut install)
+            .context("install Python packages (pip needs to reach a package index)")?;
         std::fs::write(&marker, "").with_context(|| format!("write {}", marker.display()))?;
         Ok(venv)
     }
@@ -63,7 +70,8 @@ impl Venv {
 
     fn create(&self) -> Result<()> {
         if self.directory.exists() {
-            std::fs::remove_dir_all(&self.directory).context("remove a half-made Python environment")?;
+            std::fs::remove_dir_all(&self.directory)
+                .context("remove a half-made Python environment")?;
         }
         let mut create = Command::new("python3");
         create.args(["-m", "venv"]).arg(&self.directory);
@@ -73,9 +81,8 @@ impl Venv {
                 "python3 cannot make a virtual environment: install its venv module \
                  (Debian and Ubuntu: apt-get install python3-venv) and run this again"
             ),
-            Err(error) => {
-                Err(error.context("Python 3 is needed for s3-tests/: install python3 and run this again"))
-            }
+            Err(error) => Err(error
+                .context("Python 3 is needed for s3-tests/: install python3 and run this again")),
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Waits until a cluster under test is whole: every datanode is live, and every voter of both groups answers its leader
-//! and has almost all entries.
+//! Waits until a cluster under test is whole: every datanode is live, and every voter of both
+//! groups answers its leader and has almost all entries.
 //!
-//! It asks like an operator (`ferrozone admin status --json`). It does not wait for copies and closed containers,
-//! because the cluster must survive the next loss without them.
+//! It asks like an operator (`ferrozone admin status --json`). It does not wait for copies and
+//! closed containers, because the cluster must survive the next loss without them.
 
 use std::process::Command;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use serde_json::Value;
 use crate::rig::{Rig, Role};
 use crate::stopwatch::wait_until;
 
-/// Maximum number of entries that a follower may lack and still count as level, because there is load.
+/// Maximum number of entries that a follower may lack and still count as level, because there is
+/// load.
 const LAG_MAX: u64 = 2000;
 
 /// Waits until the cluster is whole.
@@ -41,7 +42,9 @@ fn lacks(status: &Value, [metas, datanodes]: [usize; 2]) -> Option<String> {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     for name in ["om_group", "scm_group"] {
         let group = &status[name];
-        let Some(leader) = group["leader"].as_u64() else { return Some(format!("{name} has no leader")) };
+        let Some(leader) = group["leader"].as_u64() else {
+            return Some(format!("{name} has no leader"));
+        };
         let commit = group["commit_index"].as_u64().unwrap_or(u64::MAX);
         let is_level = |member: &&Value| {
             let is_leader = member["member"]["raft_id"].as_u64() == Some(leader);
@@ -53,7 +56,8 @@ fn lacks(status: &Value, [metas, datanodes]: [usize; 2]) -> Option<String> {
             return Some(format!("{name}: {level} of {metas} voters are level"));
         }
     }
-    let live = list(&status["datanodes"]).iter().filter(|datanode| datanode["liveness"] == "live").count();
+    let live =
+        list(&status["datanodes"]).iter().filter(|datanode| datanode["liveness"] == "live").count();
     (live < datanodes).then(|| format!("{live} of {datanodes} datanodes live"))
 }
 

@@ -39,7 +39,8 @@ pub(crate) struct Workspace {
 }
 
 impl Workspace {
-    /// Finds the workspace through cargo, so that `CARGO_TARGET_DIR` and `.cargo/config.toml` are respected.
+    /// Finds the workspace through cargo, so that `CARGO_TARGET_DIR` and `.cargo/config.toml` are
+    /// respected.
     pub(crate) fn find() -> Result<Self> {
         let output = Command::new(process::cargo())
             .args(["metadata", "--format-version", "1", "--no-deps"])
@@ -48,7 +49,8 @@ impl Workspace {
             .output()
             .context("run cargo metadata")?;
         ensure!(output.status.success(), "cargo metadata failed");
-        let metadata: Value = serde_json::from_slice(&output.stdout).context("read cargo metadata")?;
+        let metadata: Value =
+            serde_json::from_slice(&output.stdout).context("read cargo metadata")?;
         let path = |field: &str| {
             metadata[field]
                 .as_str()
@@ -83,8 +85,9 @@ impl Workspace {
         let mut command = Command::new(process::cargo());
         command.current_dir(&self.root);
 
-        // `cargo run` has set these for xtask. The build script of ring watches them, so cargo would build ring and
-        // all that depends on it again whenever a command here follows one in a shell.
+        // `cargo run` has set these for xtask. The build script of ring watches them, so cargo
+        // would build ring and all that depends on it again whenever a command here follows one in
+        // a shell.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
             if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
@@ -101,8 +104,9 @@ impl Workspace {
 
     /// Builds a program of this workspace and returns its path.
     ///
-    /// It asks for the whole workspace and its examples, because then cargo chooses the same features as for
-    /// `cargo test --workspace`. With others it would build almost everything a second time.
+    /// It asks for the whole workspace and its examples, because then cargo chooses the same
+    /// features as for `cargo test --workspace`. With others it would build almost everything a
+    /// second time.
     pub(crate) fn build_program(&self, name: &str, profile: Profile) -> Result<PathBuf> {
         let (profile, directory) = profile.names();
         let mut command = self.cargo();
@@ -111,7 +115,8 @@ impl Workspace {
         Ok(self.target.join(directory).join(name))
     }
 
-    /// Builds the optimised simulator and returns its path. It pays for its build after a few dozen seeds.
+    /// Builds the optimised simulator and returns its path. It pays for its build after a few dozen
+    /// seeds.
     pub(crate) fn build_fast_simulator(&self) -> Result<PathBuf> {
         process::run(self.cargo().args(["build", "--package", "sim", "--profile", "sim"]))
             .context("build the simulator")?;

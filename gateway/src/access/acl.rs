@@ -1,4 +1,5 @@
-//! The ACLs that requests set, and who owns new objects. This needs OM's users and the bucket's rules.
+//! The ACLs that requests set, and who owns new objects. This needs OM's users and the bucket's
+//! rules.
 //!
 //! Not here: ACLs as headers and XML (`protocol::acl`), what they allow (auth).
 
@@ -60,7 +61,10 @@ fn nameless(id: &str) -> UserInfo {
 
 impl Gateway {
     /// Finds users. The answer has one entry for each name, which is None if there is no such user.
-    pub(crate) async fn find_users(&self, names: Vec<UserName>) -> Result<Vec<Option<UserInfo>>, CallError> {
+    pub(crate) async fn find_users(
+        &self,
+        names: Vec<UserName>,
+    ) -> Result<Vec<Option<UserInfo>>, CallError> {
         if names.is_empty() {
             return Ok(Vec::new());
         }
@@ -96,13 +100,15 @@ impl Gateway {
             Named::User(name, _) => Some(name.clone()),
             Named::Group(_) => None,
         };
-        let mut found = self.find_users(drafted.iter().filter_map(name).collect()).await?.into_iter();
+        let mut found =
+            self.find_users(drafted.iter().filter_map(name).collect()).await?.into_iter();
         let mut grants = Vec::with_capacity(drafted.len());
         for (named, permission) in drafted {
             let grantee = match named {
                 Named::Group(group) => group,
                 Named::User(name, argument) => {
-                    let user = found.next().flatten().ok_or_else(|| acl::no_such_user(&name, argument))?;
+                    let user =
+                        found.next().flatten().ok_or_else(|| acl::no_such_user(&name, argument))?;
                     Grantee::User(user.id.0)
                 }
             };
@@ -118,7 +124,8 @@ impl RequestContext {
         match &self.caller {
             Caller::User(_) => self.owner(),
             Caller::Anonymous(_) => Ok(nameless(ANONYMOUS_ID)),
-            // AWS gives the log to a user of its own, and full control to the bucket's owner. They own the same bucket here.
+            // AWS gives the log to a user of its own, and full control to the bucket's owner. They
+            // own the same bucket here.
             Caller::LogDelivery(source) => Ok(nameless(&source.owner)),
         }
     }
@@ -131,9 +138,13 @@ impl RequestContext {
         }
     }
 
-    /// Returns the ACL that PutBucketAcl or PutObjectAcl sets, by its headers or its body. `owner` is the
-    /// owner of the bucket or object, who cannot be changed.
-    pub(crate) async fn acl_of_request(&self, body: &[u8], owner: &UserId) -> Result<NewAcl, S3Error> {
+    /// Returns the ACL that PutBucketAcl or PutObjectAcl sets, by its headers or its body. `owner`
+    /// is the owner of the bucket or object, who cannot be changed.
+    pub(crate) async fn acl_of_request(
+        &self,
+        body: &[u8],
+        owner: &UserId,
+    ) -> Result<NewAcl, S3Error> {
         match (self.acl_of_headers().await?, body.trim_ascii().is_empty()) {
             (Some(acl), true) => return Ok(acl),
             (Some(_), false) => {
@@ -153,7 +164,9 @@ impl RequestContext {
             let found = self.gateway.find_users(vec![name.clone()]).await?;
             let exists = found.iter().any(Option::is_some);
             return Err(if exists {
-                S3Error::access_denied("the ACL names another owner, and an owner cannot be changed")
+                S3Error::access_denied(
+                    "the ACL names another owner, and an owner cannot be changed",
+                )
             } else {
                 acl::no_such_user(&name, "CanonicalUser/ID")
             });
@@ -161,8 +174,13 @@ impl RequestContext {
         self.gateway.complete(draft).await
     }
 
-    /// Decides who owns a new object of this bucket, and its ACL. Fails if the bucket does not allow the ACL.
-    pub(crate) fn access_of_new(&self, bucket: &Bucket, acl: Option<&NewAcl>) -> Result<NewAccess, S3Error> {
+    /// Decides who owns a new object of this bucket, and its ACL. Fails if the bucket does not
+    /// allow the ACL.
+    pub(crate) fn access_of_new(
+        &self,
+        bucket: &Bucket,
+        acl: Option<&NewAcl>,
+    ) -> Result<NewAccess, S3Error> {
         let bucket_owner = &bucket.info.owner;
         let is_for_bucket_owner = acl == Some(&NewAcl::Canned(acl::Canned::BucketOwnerFullControl));
         let owner = match bucket.rules.ownership() {
@@ -175,8 +193,8 @@ impl RequestContext {
         Ok(NewAccess { owner, acl })
     }
 
-    /// Refuses an ACL that the bucket does not allow, before the body is read. [`Self::access_of_new`] decides
-    /// again at the commit.
+    /// Refuses an ACL that the bucket does not allow, before the body is read.
+    /// [`Self::access_of_new`] decides again at the commit.
     pub(crate) async fn check_acl(&self, acl: Option<&NewAcl>) -> Result<(), S3Error> {
         if acl.is_some() && self.access_of_new(&self.bucket().await?, acl).is_err() {
             // The cached configuration may be outdated.
@@ -191,18 +209,22 @@ fn acls_not_supported() -> S3Error {
 }
 
 impl BucketRules {
-    /// Refuses a canned ACL in PutBucketAcl or PutObjectAcl if ACLs do not count. Success would suggest that `private` has
-    /// closed what a policy has opened. Full control for the bucket's owner is accepted in every form, because it is true.
+    /// Refuses a canned ACL in PutBucketAcl or PutObjectAcl if ACLs do not count. Success would
+    /// suggest that `private` has closed what a policy has opened. Full control for the bucket's
+    /// owner is accepted in every form, because it is true.
     pub(crate) fn check_acl_change(&self, wanted: &NewAcl) -> Result<(), S3Error> {
         match wanted {
-            NewAcl::Canned(canned) if !self.has_acls() && *canned != acl::Canned::BucketOwnerFullControl => {
+            NewAcl::Canned(canned)
+                if !self.has_acls() && *canned != acl::Canned::BucketOwnerFullControl =>
+            {
                 Err(acls_not_supported())
             }
             NewAcl::Canned(_) | NewAcl::Grants(_) => Ok(()),
         }
     }
 
-    /// Refuses an ACL of the bucket or an object in it that the rules do not allow. None is the private one.
+    /// Refuses an ACL of the bucket or an object in it that the rules do not allow. None is the
+    /// private one.
     pub(crate) fn check_acl(&self, acl: Option<&Acl>) -> Result<(), S3Error> {
         let Some(acl) = acl else { return Ok(()) };
         if !self.has_acls() {
@@ -220,7 +242,11 @@ impl BucketRules {
     }
 
     /// Returns the owner of an object. `stored` is the one that was stored with it.
-    pub(crate) fn object_owner<'a>(&self, stored: &'a UserId, bucket: &'a BucketInfo) -> &'a UserId {
+    pub(crate) fn object_owner<'a>(
+        &self,
+        stored: &'a UserId,
+        bucket: &'a BucketInfo,
+    ) -> &'a UserId {
         if self.has_acls() && !stored.0.is_empty() { stored } else { &bucket.owner.id }
     }
 }

@@ -1,15 +1,17 @@
 //! Remembers what the gateway has done lately, for operators.
 //!
 //! * Numbers of the last hour and day, in periods. They need at most 800 KiB.
-//! * The latest requests of users, and those of strangers. Each of these two rooms, and of the two below, needs at most
-//!   2.5 MiB.
-//! * The latest refused requests, so that operators can ask for the reason by the request id that the client got. These
-//!   stay longer, because they have rooms of their own: again one for users and one for strangers, who can send any
-//!   number of requests.
+//! * The latest requests of users, and those of strangers. Each of these two rooms, and of the two
+//!   below, needs at most 2.5 MiB.
+//! * The latest refused requests, so that operators can ask for the reason by the request id that
+//!   the client got. These stay longer, because they have rooms of their own: again one for users
+//!   and one for strangers, who can send any number of requests.
 //!
-//! The metrics cannot answer this: they keep only sums since the start, for a program that reads them again and again.
+//! The metrics cannot answer this: they keep only sums since the start, for a program that reads
+//! them again and again.
 //!
-//! Invariant: no query, header or body is remembered, because these can hold signatures and secrets.
+//! Invariant: no query, header or body is remembered, because these can hold signatures and
+//! secrets.
 //!
 //! Not here: the reasons of refusals (see `permission`).
 
@@ -54,8 +56,8 @@ pub(crate) struct Answered {
     pub(crate) about: About,
     /// The client's address.
     pub(crate) address: Option<IpAddr>,
-    /// Whether the web console read something to show it on a page, and nothing went wrong here. Operators want to see what
-    /// else happens.
+    /// Whether the web console read something to show it on a page, and nothing went wrong here.
+    /// Operators want to see what else happens.
     pub(crate) is_for_page: bool,
     pub(crate) answered_ms: UnixMs,
     pub(crate) took_us: u64,
@@ -81,10 +83,12 @@ impl Answered {
     }
 
     fn has(&self, text: &str) -> bool {
-        let has = |field: Option<&str>| field.is_some_and(|field| field.to_lowercase().contains(text));
+        let has =
+            |field: Option<&str>| field.is_some_and(|field| field.to_lowercase().contains(text));
         let About { operation, bucket, key, .. } = &self.about;
         let path =
-            [bucket.as_deref().unwrap_or_default(), key.as_ref().map_or("", |key| key.as_str())].join("/");
+            [bucket.as_deref().unwrap_or_default(), key.as_ref().map_or("", |key| key.as_str())]
+                .join("/");
         let user = self.user();
         has(Some(&path))
             || has(*operation)
@@ -194,7 +198,8 @@ pub(crate) struct Memory {
 impl Memory {
     pub(crate) fn new(now_ms: UnixMs) -> Self {
         let (of_users, of_strangers, refused_users, refused_strangers) = Default::default();
-        let (hour, day) = (Mutex::new(Periods::new(Span::Hour)), Mutex::new(Periods::new(Span::Day)));
+        let (hour, day) =
+            (Mutex::new(Periods::new(Span::Hour)), Mutex::new(Periods::new(Span::Day)));
         Self {
             since_ms: now_ms,
             hour,
@@ -217,7 +222,8 @@ impl Memory {
         let request = Arc::new(request);
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         if let Some(denial) = &request.denial {
-            let refused = if denial.user.is_some() { &self.refused_users } else { &self.refused_strangers };
+            let refused =
+                if denial.user.is_some() { &self.refused_users } else { &self.refused_strangers };
             refused.lock().add(number, request.clone());
         }
         let latest = if request.user().is_some() { &self.of_users } else { &self.of_strangers };
@@ -237,13 +243,17 @@ impl Memory {
             Span::Hour => &self.hour,
             Span::Day => &self.day,
         };
-        Activity { since_ms: self.since_ms, periods: periods.lock().periods.iter().cloned().collect() }
+        Activity {
+            since_ms: self.since_ms,
+            periods: periods.lock().periods.iter().cloned().collect(),
+        }
     }
 
     /// Returns the latest requests that fit, the newest first.
     pub(crate) fn list(&self, filter: &ListRequests) -> Vec<AnsweredRequest> {
         // Requests that are answered meanwhile must not wait for the search.
-        let mut latest: Vec<(u64, Arc<Answered>)> = self.of_users.lock().requests.iter().cloned().collect();
+        let mut latest: Vec<(u64, Arc<Answered>)> =
+            self.of_users.lock().requests.iter().cloned().collect();
         latest.extend(self.of_strangers.lock().requests.iter().cloned());
         latest.sort_by_key(|(number, _)| Reverse(*number));
         let text = filter.text.to_lowercase();
@@ -371,7 +381,9 @@ mod tests {
             };
             let found = memory.list(&filter).into_iter();
             found
-                .filter_map(|request| (1..4).find(|id| RequestId::of(*id).as_str() == request.request_id))
+                .filter_map(|request| {
+                    (1..4).find(|id| RequestId::of(*id).as_str() == request.request_id)
+                })
                 .collect()
         };
         assert_eq!(find("", "", 10), [3, 2, 1], "the newest first");
@@ -380,9 +392,14 @@ mod tests {
             (find("", "4", 10), find("", "404", 10), find("", "5", 10)),
             (vec![3, 2], vec![2], vec![])
         );
-        for (text, expected) in
-            [("photos/2026/sea", 1), ("getobj", 1), ("ak", 1), ("CI", 1), ("nosuch", 2), ("192.0.2.", 3)]
-        {
+        for (text, expected) in [
+            ("photos/2026/sea", 1),
+            ("getobj", 1),
+            ("ak", 1),
+            ("CI", 1),
+            ("nosuch", 2),
+            ("192.0.2.", 3),
+        ] {
             assert_eq!(find(text, "", 10), [expected], "{text}");
         }
         assert_eq!(find(RequestId::of(2).as_str(), "", 10), [2]);
@@ -395,7 +412,9 @@ mod tests {
         memory.add(answered(1));
         memory.add(Answered { is_for_page: true, ..answered(2) });
         let listed = |is_without_pages| {
-            memory.list(&ListRequests { max: 10, is_without_pages, ..ListRequests::default() }).len()
+            memory
+                .list(&ListRequests { max: 10, is_without_pages, ..ListRequests::default() })
+                .len()
         };
         assert_eq!((listed(false), listed(true)), (2, 1));
         assert_eq!(memory.activity(Span::Hour).periods[0].reads.requests(), 1);
@@ -413,7 +432,10 @@ mod tests {
         assert_eq!((hour.since_ms, hour.periods.len(), day.periods.len()), (7, 61, 289));
         let before_last = &day.periods[287];
         assert_eq!((before_last.start_ms, before_last.reads.requests()), (2990 * MINUTE_MS, 5));
-        assert_eq!((before_last.bytes_in, before_last.bytes_out, before_last.space), (5, 10, Some(space)));
+        assert_eq!(
+            (before_last.bytes_in, before_last.bytes_out, before_last.space),
+            (5, 10, Some(space))
+        );
         // The clock was wrong and is set back.
         memory.add(Answered { answered_ms: 2980 * MINUTE_MS + 1, ..answered(1) });
         let last = memory.activity(Span::Hour).periods.pop().unwrap();

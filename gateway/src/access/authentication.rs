@@ -1,13 +1,16 @@
-//! Finds out who sent a request. Connects requests, signature verification and OM, which keeps the secrets.
+//! Finds out who sent a request. Connects requests, signature verification and OM, which keeps the
+//! secrets.
 //!
-//! Signing keys are cached, but an outdated one cannot lead to a wrong permission. Every call tells OM which
-//! access key it relies on and when that was read. OM refuses the call if the key or its user has changed
-//! since.
+//! Signing keys are cached, but an outdated one cannot lead to a wrong permission. Every call tells
+//! OM which access key it relies on and when that was read. OM refuses the call if the key or its
+//! user has changed since.
 //!
 //! Invariants:
-//! * A request with an unknown access key takes the same steps as one with a known key and a wrong signature.
+//! * A request with an unknown access key takes the same steps as one with a known key and a wrong
+//!   signature.
 //! * No signature is refused because of a cached key alone, since that key may be outdated.
-//! * The throttle of wrong signatures learns the result of each comparison before the request waits for anything.
+//! * The throttle of wrong signatures learns the result of each comparison before the request waits
+//!   for anything.
 //!
 //! Not here: signatures (auth), permission (see `permission`).
 
@@ -15,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use auth::{
-    AuthError, Identity, LoggedBucket, Payload, Presented, Requester, Settings, Signature, SigningKey,
-    Verified,
+    AuthError, Identity, LoggedBucket, Payload, Presented, Requester, Settings, Signature,
+    SigningKey, Verified,
 };
 use client::http::{Attempt, Sender};
 use client::service::CallError;
@@ -76,8 +79,8 @@ impl SigningKeys {
         Self { settings, sts, known: Cache::new(KEYS_MAX), lookups: Lookups::new() }
     }
 
-    /// Removes a signing key from the cache because OM called it outdated. Keeps it if it has been replaced
-    /// since.
+    /// Removes a signing key from the cache because OM called it outdated. Keeps it if it has been
+    /// replaced since.
     pub(super) fn forget(&self, scope: &KeyScope, access_version: u64) {
         if self.known.get(scope).is_some_and(|known| known.access_version == access_version) {
             self.known.remove(scope);
@@ -104,8 +107,8 @@ pub(crate) struct User {
     pub(crate) verified: Verified,
     /// The version of OM's users and keys by which the signature was verified.
     pub(super) access_version: AtomicU64,
-    /// The scope of the signing key that verified the request. None if OM computed the signature itself, as
-    /// for Signature Version 2.
+    /// The scope of the signing key that verified the request. None if OM computed the signature
+    /// itself, as for Signature Version 2.
     pub(super) key_scope: Option<Box<KeyScope>>,
     /// The policy that was signed, if the request is a form.
     pub(super) policy: Option<Arc<SignedPolicy>>,
@@ -185,8 +188,8 @@ pub(crate) struct SignedPolicy {
     pub(crate) policy: String,
 }
 
-/// Authenticates a request. This is the only function that does so. Every request passes it before its
-/// operation begins, except for the operations that the route table marks.
+/// Authenticates a request. This is the only function that does so. Every request passes it before
+/// its operation begins, except for the operations that the route table marks.
 pub(crate) async fn authenticate(
     gateway: &Gateway,
     sender: Sender,
@@ -216,8 +219,9 @@ pub(crate) async fn authenticate(
                 Signed::Head(parts, _) | Signed::ToSts(parts, _) => presented.verify(parts, key),
                 Signed::Policy(form) => presented.verify_policy(&form.policy, key),
             };
-            let mut verify_known =
-                |known: Arc<KnownKey>| attempt.record(verify(&known.key).map(|verified| (verified, known)));
+            let mut verify_known = |known: Arc<KnownKey>| {
+                attempt.record(verify(&known.key).map(|verified| (verified, known)))
+            };
             let remembered = gateway.keys.known.get(&scope);
             let (verified, known) = match remembered.map(&mut verify_known).transpose()? {
                 Some(Ok(verified)) => verified,
@@ -251,8 +255,10 @@ pub(crate) async fn authenticate(
             // OM signs all strings first, so that nothing waits between a comparison and its count.
             let mut candidates = Vec::with_capacity(strings.len());
             for string in strings {
-                let request =
-                    SignV2 { access_key: presented.access_key().to_owned(), string_to_sign: string.clone() };
+                let request = SignV2 {
+                    access_key: presented.access_key().to_owned(),
+                    string_to_sign: string.clone(),
+                };
                 let signed = match gateway.session.call(request).await {
                     Ok(signed) => signed,
                     Err(CallError::Rejected(Rejection::NoSuchAccessKey)) => {
@@ -270,7 +276,8 @@ pub(crate) async fn authenticate(
                 .into_iter()
                 .map(|(string, signed)| Ok((presented.check(&string, &signed.signature)?, signed)))
                 .reduce(|first, next| if next.is_ok() { next } else { first });
-            let (verified, signed) = attempt.record(compared.unwrap_or(Err(AuthError::AccessDenied)))??;
+            let (verified, signed) =
+                attempt.record(compared.unwrap_or(Err(AuthError::AccessDenied)))??;
             let identity = Arc::new(identity_of(presented.access_key(), signed.user));
             let access_version = AtomicU64::new(signed.access_version);
             Ok(Caller::User(User { identity, verified, access_version, key_scope: None, policy }))
@@ -278,8 +285,8 @@ pub(crate) async fn authenticate(
     }
 }
 
-/// Returns the error for an unknown access key. Does as much work as for a known one, so that the time
-/// reveals nothing.
+/// Returns the error for an unknown access key. Does as much work as for a known one, so that the
+/// time reveals nothing.
 fn unknown_key(
     attempt: Attempt<'_>,
     access_key: &str,
@@ -323,8 +330,8 @@ pub(super) async fn fetch_signing_key(
     };
     match keys.lookups.ask(scope, call).await.found {
         Ok(known) => {
-            // OM refuses requests with a removed key that a gateway still remembers. STS asks it nothing else, so its keys are
-            // not remembered.
+            // OM refuses requests with a removed key that a gateway still remembers. STS asks it
+            // nothing else, so its keys are not remembered.
             if scope.service == keys.settings.service {
                 keys.known.insert(scope.clone(), known.clone());
             }

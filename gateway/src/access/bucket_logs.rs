@@ -1,12 +1,16 @@
-//! The lines of buckets' access logs that wait for their delivery, and the request that delivers them.
+//! The lines of buckets' access logs that wait for their delivery, and the request that delivers
+//! them.
 //!
-//! A request never waits for its line. If there is no room, the line is dropped and counted. Lines use the memory of the logged
-//! bucket's owner until they are delivered, so an owner whose lines wait cannot take the room of others.
+//! A request never waits for its line. If there is no room, the line is dropped and counted. Lines
+//! use the memory of the logged bucket's owner until they are delivered, so an owner whose lines
+//! wait cannot take the room of others.
 //!
-//! DeleteObjects has a line for each key, which can be megabytes. So it reserves separate memory for them before it deletes
-//! anything. These lines are never dropped for lack of room, and they take no room from the lines of other requests.
+//! DeleteObjects has a line for each key, which can be megabytes. So it reserves separate memory
+//! for them before it deletes anything. These lines are never dropped for lack of room, and they
+//! take no room from the lines of other requests.
 //!
-//! Not here: what a line says (`protocol::log_record`), when and where lines are delivered (`bucket_log`).
+//! Not here: what a line says (`protocol::log_record`), when and where lines are delivered
+//! (`bucket_log`).
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -45,7 +49,8 @@ const BYTES_MAX: usize = 16 << 20;
 /// Maximum size in bytes of all reservations. The largest one has 4.5 MiB.
 const RESERVED_BYTES_MAX: usize = 16 << 20;
 
-/// Writes a log. The authorizer is asked whether the target's rules permit it to the service that delivers logs.
+/// Writes a log. The authorizer is asked whether the target's rules permit it to the service that
+/// delivers logs.
 static DELIVERY: Operation = Operation::plain("DeliverAccessLog", &[Ask::of(Action::PutObject)]);
 
 /// A bucket and the day (UTC) of the requests. AWS never puts requests of two days into one log.
@@ -80,7 +85,8 @@ impl Lines {
         }
     }
 
-    /// Returns whether they are to be delivered at once. Other requests may wait for their reserved memory.
+    /// Returns whether they are to be delivered at once. Other requests may wait for their reserved
+    /// memory.
     fn is_large(&self) -> bool {
         self.text.len() >= LARGE_BYTES || !self.reserved.is_empty()
     }
@@ -127,8 +133,11 @@ impl BucketLogs {
         let Some(memory) = self.memory.try_take(&bucket.owner.id.0, line.len(), line.len()) else {
             return metrics::bucket_log_lines_lost("full", 1);
         };
-        let lines =
-            Lines { unreserved: line.len(), memory: Some(memory), ..Lines::new(bucket, line.to_owned()) };
+        let lines = Lines {
+            unreserved: line.len(),
+            memory: Some(memory),
+            ..Lines::new(bucket, line.to_owned())
+        };
         if self.insert(name, lines) {
             self.large.notify_one();
         }
@@ -145,7 +154,8 @@ impl BucketLogs {
         let name = (bucket.id, received_ms - received_ms % DAY_MS);
         let size = text.len();
 
-        // While there is plenty of room, they wait like other lines. Otherwise each request would make a log of its own.
+        // While there is plenty of room, they wait like other lines. Otherwise each request would
+        // make a log of its own.
         let is_small = size < LARGE_BYTES && !self.is_large(name);
         let memory = is_small.then(|| self.memory.try_take(&bucket.owner.id.0, size, 0)).flatten();
         let lines = match memory.filter(|memory| memory.is_ample) {
@@ -157,8 +167,8 @@ impl BucketLogs {
         }
     }
 
-    /// Adds lines whose delivery has failed, before those that have come since. If a bucket may not have both, the newer
-    /// ones are dropped, unless some of them came with a reservation.
+    /// Adds lines whose delivery has failed, before those that have come since. If a bucket may not
+    /// have both, the newer ones are dropped, unless some of them came with a reservation.
     pub(crate) fn give_back(&self, name: LogName, lines: Lines) {
         let newer = self.take(name);
         self.insert(name, lines);
@@ -167,7 +177,8 @@ impl BucketLogs {
         }
     }
 
-    /// Returns whether the lines of this bucket have just become large. Drops the new ones if the bucket has too many.
+    /// Returns whether the lines of this bucket have just become large. Drops the new ones if the
+    /// bucket has too many.
     fn insert(&self, name: LogName, new: Lines) -> bool {
         let mut waiting = self.waiting.lock();
         let (before, was_large) =
@@ -189,10 +200,12 @@ impl BucketLogs {
         is_large && !was_large
     }
 
-    /// Returns the names of all lines that are large or have at least this size in bytes, each with the bucket's owner.
+    /// Returns the names of all lines that are large or have at least this size in bytes, each with
+    /// the bucket's owner.
     pub(crate) fn names(&self, least: usize) -> Vec<(LogName, String)> {
         let waiting = self.waiting.lock();
-        let large = waiting.iter().filter(|(_, lines)| lines.text.len() >= least || lines.is_large());
+        let large =
+            waiting.iter().filter(|(_, lines)| lines.text.len() >= least || lines.is_large());
         large.map(|(name, lines)| (*name, lines.owner.clone())).collect()
     }
 
@@ -211,11 +224,15 @@ impl RequestContext {
     /// Reserves memory for a line about each of these keys. Fails with SlowDown after a long wait.
     pub(crate) async fn reserve_log_lines(&self, keys: &[DeletedKey]) -> Result<Grant, S3Error> {
         let bytes = keys.iter().map(|deleted| Record::key_line_bytes_max(&deleted.key)).sum();
-        let reserved = self.gateway.bucket_logs.reservations.reserve(&self.payer(), bytes, bytes).await;
-        reserved.map_err(|_| S3Error::slow_down("the bucket's access log cannot be written fast enough"))
+        let reserved =
+            self.gateway.bucket_logs.reservations.reserve(&self.payer(), bytes, bytes).await;
+        reserved.map_err(|_| {
+            S3Error::slow_down("the bucket's access log cannot be written fast enough")
+        })
     }
 
-    /// Returns the request that writes a log of the bucket `source`. It is permitted by the rules of the target, as on AWS.
+    /// Returns the request that writes a log of the bucket `source`. It is permitted by the rules
+    /// of the target, as on AWS.
     pub(crate) fn delivery(
         gateway: &Arc<Gateway>,
         source: &BucketInfo,
@@ -226,8 +243,10 @@ impl RequestContext {
         parts.method = Method::PUT;
         let mut headers = HeaderMap::new();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-        let source =
-            LoggedBucket { name: source.source_name().as_str().to_owned(), owner: source.owner.id.0.clone() };
+        let source = LoggedBucket {
+            name: source.source_name().as_str().to_owned(),
+            owner: source.owner.id.0.clone(),
+        };
         Arc::new(Self {
             gateway: gateway.clone(),
             received_ms: wire::clock::now_ms(),
@@ -260,7 +279,8 @@ mod tests {
     use wire::om::{UserId, UserInfo};
 
     fn bucket(id: u64, owner: &str) -> BucketInfo {
-        let owner = UserInfo { id: UserId(owner.to_owned()), display_name: String::new(), email: None };
+        let owner =
+            UserInfo { id: UserId(owner.to_owned()), display_name: String::new(), email: None };
         BucketInfo {
             id: BucketId(id),
             name: BucketName::new("shop").unwrap(),

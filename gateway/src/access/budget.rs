@@ -1,15 +1,17 @@
-//! Something scarce that users share, such as the memory for the bodies of current requests. No user can take all of it. An
-//! amount is a number of bytes, or of whatever else the budget counts.
+//! Something scarce that users share, such as the memory for the bodies of current requests. No
+//! user can take all of it. An amount is a number of bytes, or of whatever else the budget counts.
 //!
-//! A user may hold up to three times as much as stays free. So one user can take three quarters, two users
-//! can take six sevenths together, and the next user always finds some. A user at the limit waits until one
-//! of their own requests ends. The links of a user count as another user, and all strangers count as one who may hold
-//! twice as much as stays free (see `payer`). In these accounts, what a request's own group holds counts double. So
-//! one link or address reaches its limit while others of the account are still served.
+//! A user may hold up to three times as much as stays free. So one user can take three quarters,
+//! two users can take six sevenths together, and the next user always finds some. A user at the
+//! limit waits until one of their own requests ends. The links of a user count as another user, and
+//! all strangers count as one who may hold twice as much as stays free (see `payer`). In these
+//! accounts, what a request's own group holds counts double. So one link or address reaches its
+//! limit while others of the account are still served.
 //!
-//! A request names two amounts. It gets the `ample` one, which makes it fast, while there is plenty.
-//! Otherwise it gets the `least` one, which it cannot do without. That is only a few chunks for a slow
-//! upload, so hundreds fit. If each got a full batch, about sixty slow clients could block everybody.
+//! A request names two amounts. It gets the `ample` one, which makes it fast, while there is
+//! plenty. Otherwise it gets the `least` one, which it cannot do without. That is only a few chunks
+//! for a slow upload, so hundreds fit. If each got a full batch, about sixty slow clients could
+//! block everybody.
 //!
 //! Invariant: all grants together never exceed the budget.
 //!
@@ -34,15 +36,19 @@ const LEAST_PARTS: usize = 9;
 const STRANGER_PARTS: usize = 6;
 /// ... but each gets ample amounts only up to this many thirds.
 const AMPLE_PARTS: usize = 1;
-/// Memory that is in use already is granted up to this many thirds, so that requests which wait cannot take it first.
+/// Memory that is in use already is granted up to this many thirds, so that requests which wait
+/// cannot take it first.
 const IN_USE_PARTS: usize = 12;
 const SHARE_PARTS: usize = 3;
-/// A body or an answer may hold this many bytes without a grant. They are part of the cost of its connection.
+/// A body or an answer may hold this many bytes without a grant. They are part of the cost of its
+/// connection.
 pub(crate) const UNCHARGED_BYTES: usize = 16 << 10;
-/// At this number of accounts, those without a request are removed. There are fewer connections than this.
+/// At this number of accounts, those without a request are removed. There are fewer connections
+/// than this.
 const ACCOUNTS_MAX: usize = 100_000;
 
-/// A budget. The memory of uploads and that of downloads are two, so that neither waits for the other.
+/// A budget. The memory of uploads and that of downloads are two, so that neither waits for the
+/// other.
 pub(crate) struct Budget {
     amount: usize,
     state: Mutex<State>,
@@ -67,8 +73,8 @@ struct Accounts {
 #[derive(Default)]
 struct Share {
     held: usize,
-    /// Locked by the payer's first waiting request, so that only one request of each payer competes for what
-    /// is freed.
+    /// Locked by the payer's first waiting request, so that only one request of each payer competes
+    /// for what is freed.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -88,7 +94,8 @@ impl Budget {
         Arc::new(Self { amount, state: Mutex::new(state), freed: Notify::new() })
     }
 
-    /// Reserves memory for a request: `ample` bytes, or `least` if memory is scarce. Fails after a long wait.
+    /// Reserves memory for a request: `ample` bytes, or `least` if memory is scarce. Fails after a
+    /// long wait.
     pub(crate) async fn reserve(
         self: &Arc<Self>,
         payer: &Payer,
@@ -101,7 +108,12 @@ impl Budget {
     }
 
     /// Like [`Self::reserve`], but waits as long as it takes.
-    pub(crate) async fn wait_for(self: &Arc<Self>, payer: &Payer, ample: usize, least: usize) -> Grant {
+    pub(crate) async fn wait_for(
+        self: &Arc<Self>,
+        payer: &Payer,
+        ample: usize,
+        least: usize,
+    ) -> Grant {
         let turn = self.state.lock().accounts(&payer.user).share(payer.group).turn.clone();
         if let Ok(_turn) = turn.try_lock()
             && let Some(grant) = self.try_reserve(payer, ample, least)
@@ -121,12 +133,27 @@ impl Budget {
     }
 
     /// Takes this much for `payer` if it is free and leaves enough to others.
-    pub(crate) fn try_reserve(self: &Arc<Self>, payer: &Payer, ample: usize, least: usize) -> Option<Grant> {
-        self.grant(payer, ample, least, if payer.is_stranger() { STRANGER_PARTS } else { LEAST_PARTS })
+    pub(crate) fn try_reserve(
+        self: &Arc<Self>,
+        payer: &Payer,
+        ample: usize,
+        least: usize,
+    ) -> Option<Grant> {
+        self.grant(
+            payer,
+            ample,
+            least,
+            if payer.is_stranger() { STRANGER_PARTS } else { LEAST_PARTS },
+        )
     }
 
     /// Like [`Self::try_reserve`], for the own account of `user`.
-    pub(crate) fn try_take(self: &Arc<Self>, user: &str, ample: usize, least: usize) -> Option<Grant> {
+    pub(crate) fn try_take(
+        self: &Arc<Self>,
+        user: &str,
+        ample: usize,
+        least: usize,
+    ) -> Option<Grant> {
         self.grant(&Payer::user(user), ample, least, LEAST_PARTS)
     }
 
@@ -136,13 +163,21 @@ impl Budget {
         Some(guarded(bytes, grant))
     }
 
-    fn grant(self: &Arc<Self>, payer: &Payer, ample: usize, least: usize, parts: usize) -> Option<Grant> {
+    fn grant(
+        self: &Arc<Self>,
+        payer: &Payer,
+        ample: usize,
+        least: usize,
+        parts: usize,
+    ) -> Option<Grant> {
         let mut state = self.state.lock();
         let free = state.free;
         let accounts = state.accounts(&payer.user);
         let (of_account, of_group) = match payer.group {
             None => (accounts.own.held, 0),
-            group => (accounts.groups.values().map(|share| share.held).sum(), accounts.share(group).held),
+            group => {
+                (accounts.groups.values().map(|share| share.held).sum(), accounts.share(group).held)
+            }
         };
         let leaves = |held: usize, amount: usize, parts| {
             free.checked_sub(amount)
@@ -152,8 +187,8 @@ impl Budget {
         let is_ample = leaves(of_account, ample, AMPLE_PARTS);
         // A request for more than the whole budget could never be granted.
         let amount = if is_ample { ample } else { least.min(self.amount) };
-        // An account's only request gets its least amount if that much is free, even if it exceeds the share.
-        // But a large one must not take the last of a budget that others use.
+        // An account's only request gets its least amount if that much is free, even if it exceeds
+        // the share. But a large one must not take the last of a budget that others use.
         let may_exceed = free == self.amount || amount <= self.amount.div_ceil(8);
         let is_only = of_account == 0 && amount <= free && may_exceed;
         if !is_ample && !is_only && !leaves(of_account + of_group, amount, parts) {
@@ -171,8 +206,9 @@ impl State {
     fn accounts(&mut self, user: &str) -> &mut Accounts {
         if self.accounts.len() >= ACCOUNTS_MAX {
             let is_used = |share: &Share| share.held > 0 || Arc::strong_count(&share.turn) > 1;
-            self.accounts
-                .retain(|_, accounts| is_used(&accounts.own) || accounts.groups.values().any(is_used));
+            self.accounts.retain(|_, accounts| {
+                is_used(&accounts.own) || accounts.groups.values().any(is_used)
+            });
         }
         self.accounts.entry(user.to_owned()).or_default()
     }
@@ -187,8 +223,8 @@ impl Accounts {
     }
 }
 
-/// Returns the same bytes, which keep `guard` alive until their last slice is dropped. A grant that is attached this
-/// way lasts as long as the memory, also after hyper has taken the bytes.
+/// Returns the same bytes, which keep `guard` alive until their last slice is dropped. A grant that
+/// is attached this way lasts as long as the memory, also after hyper has taken the bytes.
 pub(crate) fn guarded(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
     struct Guarded<G> {
         bytes: Bytes,
@@ -235,7 +271,10 @@ mod tests {
     use super::*;
 
     fn take(memory: &Arc<Budget>, user: &str, ample: usize, least: usize) -> Option<Grant> {
-        memory.reserve(&Payer::user(user), ample, least).now_or_never().map(|granted| granted.ok().unwrap())
+        memory
+            .reserve(&Payer::user(user), ample, least)
+            .now_or_never()
+            .map(|granted| granted.ok().unwrap())
     }
 
     #[tokio::test]
@@ -256,7 +295,9 @@ mod tests {
         assert!(take(&memory, "third", 10, 10).is_some());
         drop((held, others));
         let state = memory.state.lock();
-        assert!(state.free == 1000 && state.accounts.values().all(|accounts| accounts.own.held == 0));
+        assert!(
+            state.free == 1000 && state.accounts.values().all(|accounts| accounts.own.held == 0)
+        );
     }
 
     fn take_all(memory: &Arc<Budget>, payer: &Payer) -> Vec<Grant> {

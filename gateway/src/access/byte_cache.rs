@@ -7,8 +7,8 @@ use std::hash::Hash;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
-/// Number of parts of a cache, each with a lock and an equal share of the bytes. A value that is larger than this share is not
-/// cached, so there are few.
+/// Number of parts of a cache, each with a lock and an equal share of the bytes. A value that is
+/// larger than this share is not cached, so there are few.
 const SHARDS: usize = 4;
 /// Assumed size of a value in bytes. It decides how many removed keys the cache remembers.
 const VALUE_BYTES: usize = 4096;

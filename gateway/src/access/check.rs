@@ -1,11 +1,12 @@
-//! Answers operators: what the gateway has done lately, why a request was refused, and whether a user may do something.
-//! The authorizer decides as for a request.
+//! Answers operators: what the gateway has done lately, why a request was refused, and whether a
+//! user may do something. The authorizer decides as for a request.
 //!
 //! Not here: remembering requests (see `activity`), asking other gateways (the crate `admin`).
 
 use async_trait::async_trait;
 use auth::{
-    Action, Conditions, Identity, Listing, Object, Question, Requester, Scheme, Scope, Signature, Verdict,
+    Action, Conditions, Identity, Listing, Object, Question, Requester, Scheme, Scope, Signature,
+    Verdict,
 };
 use client::service::{CallError, GatewayService};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -53,15 +54,23 @@ impl GatewayService for Gateway {
             GatewayRequest::CheckAccess(check) => {
                 self.check_access(&check).await.map(GatewayReply::CheckAccess)
             }
-            GatewayRequest::GetActivity(get) => Ok(GatewayReply::GetActivity(self.memory.activity(get.span))),
-            GatewayRequest::ListRequests(filter) => Ok(GatewayReply::ListRequests(self.memory.list(&filter))),
+            GatewayRequest::GetActivity(get) => {
+                Ok(GatewayReply::GetActivity(self.memory.activity(get.span)))
+            }
+            GatewayRequest::ListRequests(filter) => {
+                Ok(GatewayReply::ListRequests(self.memory.list(&filter)))
+            }
         }
     }
 }
 
 impl Gateway {
-    /// Decides whether a user may do something now. Looks the object up if the answer depends on it.
-    pub(crate) async fn check_access(&self, check: &CheckAccess) -> Result<AccessDecision, CallError> {
+    /// Decides whether a user may do something now. Looks the object up if the answer depends on
+    /// it.
+    pub(crate) async fn check_access(
+        &self,
+        check: &CheckAccess,
+    ) -> Result<AccessDecision, CallError> {
         let headers = headers_of(&check.headers)?;
         let now_ms = clock::now_ms();
         let checked = Checked {
@@ -93,10 +102,13 @@ impl Gateway {
 
     async fn find_user(&self, name: Option<&str>) -> Result<Option<Identity>, CallError> {
         let Some(name) = name else { return Ok(None) };
-        let names = vec![UserName::Id(UserId(name.to_owned())), UserName::DisplayName(name.to_owned())];
+        let names =
+            vec![UserName::Id(UserId(name.to_owned())), UserName::DisplayName(name.to_owned())];
         let found = self.session.call(FindUsers { names }).await?.into_iter().flatten().next();
         let user = found.ok_or_else(|| {
-            invalid(format!("no user, or more than one, is called {name}: give the user's canonical id"))
+            invalid(format!(
+                "no user, or more than one, is called {name}: give the user's canonical id"
+            ))
         })?;
         Ok(Some(Identity {
             access_key: String::new(),
@@ -106,10 +118,15 @@ impl Gateway {
         }))
     }
 
-    async fn decide(&self, check: &CheckAccess, checked: &Checked) -> Result<AccessDecision, CallError> {
+    async fn decide(
+        &self,
+        check: &CheckAccess,
+        checked: &Checked,
+    ) -> Result<AccessDecision, CallError> {
         let is_of_object = checked.action.scope() == Scope::Object;
         let key = check.key.as_ref().map(|key| key.as_str());
-        let payload = checked.headers.get("x-amz-content-sha256").and_then(|value| value.to_str().ok());
+        let payload =
+            checked.headers.get("x-amz-content-sha256").and_then(|value| value.to_str().ok());
         let mut question = Question {
             requester: checked.user.as_ref().map_or(Requester::Anonymous, Requester::User),
             action: checked.action,
@@ -124,10 +141,10 @@ impl Gateway {
                 address: check.address,
                 time_ms: checked.now_ms,
                 is_secure: !check.is_insecure,
-                signature: checked
-                    .user
-                    .as_ref()
-                    .map(|_| Signature { scheme: Scheme::HeaderV4, signed_ms: Some(checked.now_ms) }),
+                signature: checked.user.as_ref().map(|_| Signature {
+                    scheme: Scheme::HeaderV4,
+                    signed_ms: Some(checked.now_ms),
+                }),
                 payload: payload.or(checked.user.as_ref().map(|_| "UNSIGNED-PAYLOAD")),
                 referer: checked.headers.get("referer").map(HeaderValue::as_bytes),
                 user_agent: checked.headers.get("user-agent").map(HeaderValue::as_bytes),
@@ -139,14 +156,20 @@ impl Gateway {
         let info = self.present_bucket(bucket).await?;
         let rules = self.rules(&info).await?;
         let rules = rules.of_owner(&info.owner.id.0);
-        let Some(key) =
-            check.key.clone().filter(|_| auth::authorize(&question, &rules) == Verdict::NeedsObject)
+        let Some(key) = check
+            .key
+            .clone()
+            .filter(|_| auth::authorize(&question, &rules) == Verdict::NeedsObject)
         else {
             return Ok(decision(&question, &rules, ""));
         };
         if Ask::of(checked.action).is_about_upload() {
             question.object = Some(Object::MISSING);
-            return Ok(decision(&question, &rules, "; whoever began an upload may do it with that upload"));
+            return Ok(decision(
+                &question,
+                &rules,
+                "; whoever began an upload may do it with that upload",
+            ));
         }
         let version = version_name(check.version_id.as_deref(), &info.settings)
             .map_err(|error| invalid(error.message))?;
@@ -182,12 +205,14 @@ fn invalid(message: impl Into<String>) -> CallError {
 /// Returns the action, if the question names what it is about.
 fn action_of(check: &CheckAccess) -> Result<Action, CallError> {
     let name = &check.action;
-    let action = Action::named(name)
-        .ok_or_else(|| invalid(format!("{name} is no action that policies know; one is s3:GetObject")))?;
+    let action = Action::named(name).ok_or_else(|| {
+        invalid(format!("{name} is no action that policies know; one is s3:GetObject"))
+    })?;
     let is_listing = matches!(action, Action::ListBucket | Action::ListBucketVersions);
     match (action.scope(), &check.bucket, &check.key) {
-        (Scope::Service, None, None) | (Scope::Object, Some(_), Some(_)) | (Scope::Bucket, Some(_), None) => {
-        }
+        (Scope::Service, None, None)
+        | (Scope::Object, Some(_), Some(_))
+        | (Scope::Bucket, Some(_), None) => {}
         (Scope::Bucket, Some(_), Some(_)) if is_listing => {}
         (Scope::Service, ..) => return Err(invalid(format!("{name} is about no bucket"))),
         (Scope::Bucket, ..) => return Err(invalid(format!("{name} is about a bucket and no key"))),
@@ -200,7 +225,8 @@ fn headers_of(pairs: &[(String, String)]) -> Result<HeaderMap, CallError> {
     let mut headers = HeaderMap::new();
     for (name, value) in pairs {
         let header = name.parse::<HeaderName>().ok().zip(HeaderValue::from_str(value).ok());
-        let (name, value) = header.ok_or_else(|| invalid(format!("{name}={value} is no header")))?;
+        let (name, value) =
+            header.ok_or_else(|| invalid(format!("{name}={value} is no header")))?;
         headers.try_append(name, value).map_err(|_| invalid("there are too many headers"))?;
     }
     Ok(headers)

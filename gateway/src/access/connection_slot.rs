@@ -1,11 +1,11 @@
 //! Charges each connection of the S3 port to somebody, so that nobody can take all of them.
 //!
-//! A new connection waits in the lobby, where it may be closed to make room. With its first validly signed request
-//! it leaves the lobby and is charged to that request's payer. From then on it is never closed for others. A payer
-//! who has no share left gets SlowDown instead.
+//! A new connection waits in the lobby, where it may be closed to make room. With its first validly
+//! signed request it leaves the lobby and is charged to that request's payer. From then on it is
+//! never closed for others. A payer who has no share left gets SlowDown instead.
 //!
-//! A trusted proxy's connections are never in the lobby, because the next request on them may be anybody's. Each is
-//! charged to the payer of its latest request, who may be a stranger.
+//! A trusted proxy's connections are never in the lobby, because the next request on them may be
+//! anybody's. Each is charged to the payer of its latest request, who may be a stranger.
 //!
 //! Not here: accepting connections (`server`).
 
@@ -39,9 +39,11 @@ impl ConnectionSlot {
             return Ok(());
         }
 
-        // The old grant stays until there is a new one, because a refused client can delay the close.
-        let too_many =
-            || S3Error::slow_down("too many connections are open").with_header("connection", "close");
+        // The old grant stays until there is a new one, because a refused client can delay the
+        // close.
+        let too_many = || {
+            S3Error::slow_down("too many connections are open").with_header("connection", "close")
+        };
         *grant = Some(self.budget.try_reserve(payer, 1, 1).ok_or_else(too_many)?);
         if let Some(standing) = &self.standing {
             standing.prove();

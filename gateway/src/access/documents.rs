@@ -1,7 +1,7 @@
 //! The documents of bucket configurations that gateways decide by, such as CORS rules.
 //!
-//! A document is cached under the version of the configuration that it belongs to, so it never becomes outdated. Whoever
-//! reads one must first know the bucket's present version.
+//! A document is cached under the version of the configuration that it belongs to, so it never
+//! becomes outdated. Whoever reads one must first know the bucket's present version.
 //!
 //! Not here: writing documents (`bucket::config`).
 
@@ -33,7 +33,8 @@ type Name = (BucketId, u64, ConfigKind);
 /// The cache of documents.
 pub(crate) struct Documents {
     known: ByteCache<Name, Bytes>,
-    /// Decoded lifecycle rules, because most answers about an object depend on them. None if they are not understood.
+    /// Decoded lifecycle rules, because most answers about an object depend on them. None if they
+    /// are not understood.
     lifecycles: ByteCache<(BucketId, u64), Option<Arc<Lifecycle>>>,
 }
 
@@ -44,8 +45,8 @@ impl Documents {
 }
 
 impl Gateway {
-    /// Returns a document of a bucket as it was at the version in `info`, or None if the bucket has none of this kind. Fails
-    /// with `StaleBucket` if the configuration has changed since.
+    /// Returns a document of a bucket as it was at the version in `info`, or None if the bucket has
+    /// none of this kind. Fails with `StaleBucket` if the configuration has changed since.
     pub(crate) async fn document(
         &self,
         info: &BucketInfo,
@@ -58,7 +59,8 @@ impl Gateway {
         if let Some(document) = self.documents.known.get(&name) {
             return Ok(Some(document));
         }
-        // What gateways decide by is read for the gateway itself, not for the user whose request needs it.
+        // What gateways decide by is read for the gateway itself, not for the user whose request
+        // needs it.
         let bucket = info.reference(Authority::default());
         let found = self.session.call(GetBucketConfig { bucket, kind: kind.clone() }).await?;
         let document = found.map(|document| Bytes::from(document.into_vec()));
@@ -68,9 +70,12 @@ impl Gateway {
         Ok(document)
     }
 
-    /// Returns the lifecycle rules of a bucket as they were at the version in `info`, or None if it has none that this version of
-    /// the program understands. Fails like [`Gateway::document`].
-    pub(crate) async fn lifecycle(&self, info: &BucketInfo) -> Result<Option<Arc<Lifecycle>>, CallError> {
+    /// Returns the lifecycle rules of a bucket as they were at the version in `info`, or None if it
+    /// has none that this version of the program understands. Fails like [`Gateway::document`].
+    pub(crate) async fn lifecycle(
+        &self,
+        info: &BucketInfo,
+    ) -> Result<Option<Arc<Lifecycle>>, CallError> {
         if !info.settings.documents.contains(&LIFECYCLE) {
             return Ok(None);
         }

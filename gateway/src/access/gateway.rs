@@ -1,4 +1,5 @@
-//! The state that all requests share: the session with OM, the datanodes, caches and memory budgets.
+//! The state that all requests share: the session with OM, the datanodes, caches and memory
+//! budgets.
 //!
 //! Not here: who may do what (see `permission`), connections (see `server`).
 
@@ -24,8 +25,8 @@ use crate::key_service::EncryptionKeys;
 use crate::metrics::RequestMetrics;
 use crate::protocol::response::RequestId;
 
-/// Maximum number of slow downloads that hold a piece at once. This also limits the calls to datanodes and the share of
-/// the processor that thousands of them get.
+/// Maximum number of slow downloads that hold a piece at once. This also limits the calls to
+/// datanodes and the share of the processor that thousands of them get.
 const SLOW_READS_MAX: usize = 64;
 /// Maximum number of objects that are looked up at once for strangers and links.
 const VISITOR_LOOKUPS_MAX: usize = 128;
@@ -75,7 +76,10 @@ impl Gateway {
         // Start at a random number, so that request ids do not repeat after a restart.
         let next_request = AtomicU64::new(wire::random::u64());
         Ok(Arc::new(Self {
-            encryption_keys: EncryptionKeys { om: session.clone(), named: config.key_service.clone() },
+            encryption_keys: EncryptionKeys {
+                om: session.clone(),
+                named: config.key_service.clone(),
+            },
             config,
             session,
             writer,
@@ -98,7 +102,8 @@ impl Gateway {
         }))
     }
 
-    /// Tells the gateway how much space all datanodes have, so that it can say how that has changed.
+    /// Tells the gateway how much space all datanodes have, so that it can say how that has
+    /// changed.
     pub fn remember_space(&self, space: Space) {
         self.memory.add_space(space, wire::clock::now_ms());
     }

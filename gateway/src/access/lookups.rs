@@ -1,8 +1,8 @@
 //! Look-ups at OM, which requests for the same thing share.
 //!
-//! A request can use an answer only if the call to OM began after the request did. Otherwise the answer could
-//! miss a change that the client already knows about. So a request waits for at most two calls: the current
-//! one and the next.
+//! A request can use an answer only if the call to OM began after the request did. Otherwise the
+//! answer could miss a change that the client already knows about. So a request waits for at most
+//! two calls: the current one and the next.
 //!
 //! Not here: the caches of buckets and signing keys (see `permission` and `authentication`).
 
@@ -37,8 +37,8 @@ impl<K: Clone + Eq + Hash, V: Clone> Lookups<K, V> {
         Self { open: Mutex::default() }
     }
 
-    /// Returns OM's answer to a call that began after this function was called. Runs `ask` unless another
-    /// request does.
+    /// Returns OM's answer to a call that began after this function was called. Runs `ask` unless
+    /// another request does.
     pub(crate) async fn ask<Fut>(&self, about: &K, ask: impl FnOnce() -> Fut) -> Answer<V>
     where
         Fut: Future<Output = Result<V, CallError>>,

@@ -1,8 +1,8 @@
-//! Who sends a request and what they may do: authentication, permission, and the state that all requests
-//! share.
+//! Who sends a request and what they may do: authentication, permission, and the state that all
+//! requests share.
 //!
-//! Handlers get a [`RequestContext`](request::RequestContext) and can use buckets only through it. So none
-//! can forget to check permission.
+//! Handlers get a [`RequestContext`](request::RequestContext) and can use buckets only through it.
+//! So none can forget to check permission.
 //!
 //! Not here: signatures and rules (auth), the permissions that each operation needs (`routes`).
 

@@ -1,4 +1,5 @@
-//! Describes an operation to the rest of the gateway: its name, its arguments and the permissions that it needs.
+//! Describes an operation to the rest of the gateway: its name, its arguments and the permissions
+//! that it needs.
 //!
 //! Not here: the table of all operations (`routes`), the permission checks (see `permission`).
 
@@ -32,7 +33,8 @@ impl Operation {
     }
 }
 
-/// Something that a request can do in addition to its operation, and that needs a further permission.
+/// Something that a request can do in addition to its operation, and that needs a further
+/// permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     SetsAcl,
@@ -44,8 +46,8 @@ pub(crate) enum Effect {
     ComparesEtag,
 }
 
-/// A question to the authorizer. The names of bucket and key are added for each request, which makes an
-/// `auth::Question`.
+/// A question to the authorizer. The names of bucket and key are added for each request, which
+/// makes an `auth::Question`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ask {
     /// The action. If the request names a version, [`Action::on_version`] takes its place.
@@ -70,7 +72,8 @@ pub(crate) enum Role {
 }
 
 impl Ask {
-    /// Asks about the request's bucket and key, or about the service if the action concerns no bucket.
+    /// Asks about the request's bucket and key, or about the service if the action concerns no
+    /// bucket.
     pub(crate) const fn of(action: Action) -> Self {
         let about = match action.scope() {
             Scope::Service => Role::Service,
@@ -94,7 +97,8 @@ impl Ask {
         Self { effect: Some(effect), ..self }
     }
 
-    /// Whether a request needs this question. `settings` can come from the source of a copy, and `condition` from a body.
+    /// Whether a request needs this question. `settings` can come from the source of a copy, and
+    /// `condition` from a body.
     pub(crate) fn applies(
         &self,
         arguments: &Arguments,
@@ -107,11 +111,14 @@ impl Ask {
             Effect::SetsRetention => settings.retention.is_some(),
             Effect::SetsLegalHold => settings.legal_hold.is_some(),
             Effect::Bypasses => arguments.bypasses_governance,
-            Effect::ComparesEtag => !matches!(condition, WriteCondition::None | WriteCondition::IfAbsent),
+            Effect::ComparesEtag => {
+                !matches!(condition, WriteCondition::None | WriteCondition::IfAbsent)
+            }
         })
     }
 
-    /// Whether the question is about the object that the request creates, and not about an existing one.
+    /// Whether the question is about the object that the request creates, and not about an existing
+    /// one.
     pub(crate) fn is_about_new_object(&self) -> bool {
         !matches!(self.effect, None | Some(Effect::Bypasses | Effect::ComparesEtag))
     }
@@ -121,7 +128,8 @@ impl Ask {
         matches!(self.action, Action::AbortMultipartUpload | Action::ListMultipartUploadParts)
     }
 
-    /// Whether anonymous callers are refused whatever the rules say, as on AWS. They may still upload an object with an ACL.
+    /// Whether anonymous callers are refused whatever the rules say, as on AWS. They may still
+    /// upload an object with an ACL.
     pub(crate) fn needs_signature(&self) -> bool {
         match self.action {
             Action::PutBucketAcl

@@ -1,10 +1,12 @@
 //! Who is charged for the connections and the memory that a request uses.
 //!
-//! Each user has an account. The presigned links and forms of a user have a second one, because the signer does not
-//! control those who hold them. All strangers share one account, because addresses are cheap.
+//! Each user has an account. The presigned links and forms of a user have a second one, because the
+//! signer does not control those who hold them. All strangers share one account, because addresses
+//! are cheap.
 //!
-//! Many people share the last two kinds of account, so these are divided into groups: by the path of a link, and by
-//! the network of a stranger or of the sender of a form. One group cannot use up its account.
+//! Many people share the last two kinds of account, so these are divided into groups: by the path
+//! of a link, and by the network of a stranger or of the sender of a form. One group cannot use up
+//! its account.
 //!
 //! Not here: how much an account or a group may hold (`budget`).
 
@@ -14,7 +16,8 @@ use std::net::IpAddr;
 use auth::Scheme;
 use client::http::network_of;
 
-/// Number of groups in an account. It is fixed, so that many links or addresses cannot make a budget large or slow.
+/// Number of groups in an account. It is fixed, so that many links or addresses cannot make a
+/// budget large or slow.
 const GROUPS: u64 = 64;
 
 /// Who is charged for a request.
@@ -55,8 +58,8 @@ impl Payer {
         Self { user: user.to_owned(), group: Some((hasher.finish() % GROUPS) as u8) }
     }
 
-    /// Returns one payer for all groups of this account. Its requests wait in one queue, which is cheaper for things that
-    /// are held only for a moment.
+    /// Returns one payer for all groups of this account. Its requests wait in one queue, which is
+    /// cheaper for things that are held only for a moment.
     pub(crate) fn ungrouped(&self) -> Self {
         Self { user: self.user.clone(), group: self.group.map(|_| 0) }
     }

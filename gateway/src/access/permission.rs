@@ -1,23 +1,25 @@
-//! Permission: whether a request may use a bucket. The gateway decides this by the bucket's configuration.
+//! Permission: whether a request may use a bucket. The gateway decides this by the bucket's
+//! configuration.
 //!
-//! Some decisions depend on the object, too: on its owner, its ACL or its tags. [`with_bucket`] then looks it up, and the
-//! command names the version that was judged, so that OM refuses it if the object has changed since. A handler that looks the
-//! object up anyway uses [`with_object_of`], and judges by what it has found.
+//! Some decisions depend on the object, too: on its owner, its ACL or its tags. [`with_bucket`]
+//! then looks it up, and the command names the version that was judged, so that OM refuses it if
+//! the object has changed since. A handler that looks the object up anyway uses [`with_object_of`],
+//! and judges by what it has found.
 //!
-//! Configurations are cached, but an outdated one cannot lead to a wrong permission. Every call about a
-//! bucket tells OM which configuration the gateway used. If that is outdated, OM refuses the call and returns
-//! the current one, and [`with_bucket`] decides again. Only a read that has begun continues to its end. The
-//! replication of a new key cannot be changed after the body has been read, so it comes from a configuration
-//! that OM returned or confirmed a moment ago.
+//! Configurations are cached, but an outdated one cannot lead to a wrong permission. Every call
+//! about a bucket tells OM which configuration the gateway used. If that is outdated, OM refuses
+//! the call and returns the current one, and [`with_bucket`] decides again. Only a read that has
+//! begun continues to its end. The replication of a new key cannot be changed after the body has
+//! been read, so it comes from a configuration that OM returned or confirmed a moment ago.
 //!
 //! [`with_bucket`]: RequestContext::with_bucket
 //! [`with_object_of`]: RequestContext::with_object_of
 //!
 //! Invariants:
 //! * A permission is always checked for exactly the bucket and owner that the call to OM names.
-//! * No user is refused because of a cached configuration. After a refusal there is no call to OM that could
-//!   correct the cache. So a gateway that remembered a bucket's former owner would lock out the new one
-//!   forever.
+//! * No user is refused because of a cached configuration. After a refusal there is no call to OM
+//!   that could correct the cache. So a gateway that remembered a bucket's former owner would lock
+//!   out the new one forever.
 //!
 //! Not here: the rules (auth), the permissions that each operation needs (`routes`).
 
@@ -25,7 +27,9 @@ use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use auth::{Action, Listing, Object, Ownership, Question, Reason, Requester, Rules, Verdict, Writing};
+use auth::{
+    Action, Listing, Object, Ownership, Question, Reason, Requester, Rules, Verdict, Writing,
+};
 use client::service::CallError;
 use quick_cache::sync::Cache;
 use tokio::time::Instant;
@@ -49,9 +53,9 @@ use crate::protocol::ids::version_name;
 
 /// Maximum number of cached bucket configurations.
 const BUCKETS_MAX: usize = 100_000;
-/// Maximum number of attempts for a request if OM keeps refusing it because of outdated data. Each attempt
-/// uses newer data, so more would be needed only if somebody changed the bucket faster than the gateway can
-/// ask.
+/// Maximum number of attempts for a request if OM keeps refusing it because of outdated data. Each
+/// attempt uses newer data, so more would be needed only if somebody changed the bucket faster than
+/// the gateway can ask.
 pub(super) const DECISIONS_MAX: usize = 4;
 
 /// The cache of bucket configurations.
@@ -87,13 +91,14 @@ impl Buckets {
         self.known.insert(info.name.clone(), KnownBucket { info, asked });
     }
 
-    /// Caches the configuration in a `StaleBucket` rejection. That does not say where a link leads, so a bucket with another
-    /// id than the cached one must be looked up.
+    /// Caches the configuration in a `StaleBucket` rejection. That does not say where a link leads,
+    /// so a bucket with another id than the cached one must be looked up.
     fn update(&self, info: &BucketInfo, asked: Instant) {
         match self.known(&info.name).filter(|known| known.id == info.id) {
-            Some(known) => {
-                self.learn(Arc::new(BucketInfo { source: known.source.clone(), ..info.clone() }), asked)
-            }
+            Some(known) => self.learn(
+                Arc::new(BucketInfo { source: known.source.clone(), ..info.clone() }),
+                asked,
+            ),
             None => self.forget(&info.name),
         }
     }
@@ -110,8 +115,12 @@ impl Buckets {
 }
 
 impl Gateway {
-    /// Returns a bucket's present configuration, whoever asks. For what does not depend on permission, such as CORS.
-    pub(crate) async fn present_bucket(&self, name: &BucketName) -> Result<Arc<BucketInfo>, CallError> {
+    /// Returns a bucket's present configuration, whoever asks. For what does not depend on
+    /// permission, such as CORS.
+    pub(crate) async fn present_bucket(
+        &self,
+        name: &BucketName,
+    ) -> Result<Arc<BucketInfo>, CallError> {
         let about = (name.clone(), Authority::default());
         let call = async || {
             let request = GetBucket { name: name.clone(), authority: Authority::default() };
@@ -130,7 +139,8 @@ impl Gateway {
 pub(crate) struct Bucket {
     /// Its configuration.
     pub(crate) info: Arc<BucketInfo>,
-    /// Identifies the bucket in calls to OM, together with the configuration by which permission was decided.
+    /// Identifies the bucket in calls to OM, together with the configuration by which permission
+    /// was decided.
     pub(crate) reference: BucketRef,
     /// Its policy, ACL and so on.
     pub(crate) rules: Arc<BucketRules>,
@@ -170,8 +180,18 @@ pub(crate) type ListedKey<'a> = (&'a str, Option<&'a str>, &'a WriteCondition);
 
 impl<'a> Subject<'a> {
     /// The source of a copy.
-    pub(crate) fn source(bucket: &'a BucketName, key: &'a str, version_id: Option<&'a str>) -> Self {
-        Self { role: Role::Source, bucket, key: Some(key), version_id, condition: &WriteCondition::None }
+    pub(crate) fn source(
+        bucket: &'a BucketName,
+        key: &'a str,
+        version_id: Option<&'a str>,
+    ) -> Self {
+        Self {
+            role: Role::Source,
+            bucket,
+            key: Some(key),
+            version_id,
+            condition: &WriteCondition::None,
+        }
     }
 
     /// A key in the list of the request's body.
@@ -180,8 +200,8 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// Why work inside [`RequestContext::with_bucket`] ended early. After some of OM's errors the gateway decides
-/// again.
+/// Why work inside [`RequestContext::with_bucket`] ended early. After some of OM's errors the
+/// gateway decides again.
 #[derive(Debug)]
 pub(crate) enum Interrupted {
     /// A call to OM failed.
@@ -251,8 +271,9 @@ impl RequestContext {
         })
     }
 
-    /// Refuses a request that its sender may not make, before anything else is checked or read. What may depend on the object
-    /// or on the body is decided later. Then refuses invalid arguments, so no handler sees them.
+    /// Refuses a request that its sender may not make, before anything else is checked or read.
+    /// What may depend on the object or on the body is decided later. Then refuses invalid
+    /// arguments, so no handler sees them.
     pub(crate) async fn authorize_early(&self) -> Result<(), S3Error> {
         self.authorize_head().await?;
         if self.operation.asks.iter().any(Ask::needs_signature) {
@@ -282,12 +303,14 @@ impl RequestContext {
     /// Checks that the caller may perform the operation on the service as a whole.
     pub(crate) fn authorize_service(&self) -> Result<(), S3Error> {
         let mut asks = self.operation.asks.iter().filter(|ask| ask.about == Role::Service);
-        asks.try_for_each(|ask| refuse_undecided(self.ask(ask, None, None, true, &Rules::default())?))
+        asks.try_for_each(|ask| {
+            refuse_undecided(self.ask(ask, None, None, true, &Rules::default())?)
+        })
     }
 
-    /// Returns the request's bucket if the caller may perform the operation on it. This is for checks before
-    /// a body is read, so the answer may still depend on the object or on the body. Calls to OM go through
-    /// [`Self::with_bucket`].
+    /// Returns the request's bucket if the caller may perform the operation on it. This is for
+    /// checks before a body is read, so the answer may still depend on the object or on the body.
+    /// Calls to OM go through [`Self::with_bucket`].
     pub(crate) async fn bucket(&self) -> Result<Bucket, S3Error> {
         self.bucket_of(self.target()?, false).await
     }
@@ -296,8 +319,8 @@ impl RequestContext {
         self.permit_or_ask(subject, self.gateway.buckets.known.get(subject.bucket), is_final).await
     }
 
-    /// Like [`Self::bucket`], but the configuration is not older than [`BUCKET_CURRENT`]. This is for choices
-    /// that are made before the body is read and cannot be changed later.
+    /// Like [`Self::bucket`], but the configuration is not older than [`BUCKET_CURRENT`]. This is
+    /// for choices that are made before the body is read and cannot be changed later.
     pub(crate) async fn current_bucket(&self) -> Result<Bucket, S3Error> {
         let subject = self.target()?;
         let known = self.gateway.buckets.known.get(subject.bucket);
@@ -305,13 +328,15 @@ impl RequestContext {
         self.permit_or_ask(subject, known, false).await
     }
 
-    /// Like [`Self::bucket`], but always asks OM. This is for answers that show the configuration itself.
+    /// Like [`Self::bucket`], but always asks OM. This is for answers that show the configuration
+    /// itself.
     pub(crate) async fn fresh_bucket(&self) -> Result<Bucket, S3Error> {
         self.permit_or_ask(self.target()?, None, false).await
     }
 
-    /// Decides by the cached bucket if that permits the request. Otherwise asks OM for the bucket and the
-    /// user as they are now. `is_final` is set once the handler knows all that the request sets of an object.
+    /// Decides by the cached bucket if that permits the request. Otherwise asks OM for the bucket
+    /// and the user as they are now. `is_final` is set once the handler knows all that the request
+    /// sets of an object.
     async fn permit_or_ask(
         &self,
         subject: Subject<'_>,
@@ -381,8 +406,8 @@ impl RequestContext {
         }
     }
 
-    /// Calls OM with the caller's access key, but without a bucket's configuration. If OM answers that the
-    /// key has changed, authenticates again and repeats the call.
+    /// Calls OM with the caller's access key, but without a bucket's configuration. If OM answers
+    /// that the key has changed, authenticates again and repeats the call.
     pub(crate) async fn with_authority<T, Fut>(
         &self,
         call: impl Fn(Authority) -> Fut,
@@ -392,15 +417,17 @@ impl RequestContext {
     {
         for _ in 1..DECISIONS_MAX {
             match call(self.caller.authority()).await {
-                Err(CallError::Rejected(Rejection::StaleAccess { .. })) => self.authenticate_again().await?,
+                Err(CallError::Rejected(Rejection::StaleAccess { .. })) => {
+                    self.authenticate_again().await?
+                }
                 outcome => return Ok(outcome),
             }
         }
         Ok(call(self.caller.authority()).await)
     }
 
-    /// Checks that the caller may perform the operation on `subject`, by the configuration in `info`, its `rules`, and
-    /// the object if it is known.
+    /// Checks that the caller may perform the operation on `subject`, by the configuration in
+    /// `info`, its `rules`, and the object if it is known.
     fn permit(
         &self,
         subject: Subject<'_>,
@@ -429,8 +456,8 @@ impl RequestContext {
         Ok(Bucket { info, reference, rules, judged: None, needs_object })
     }
 
-    /// Asks all of the operation's questions about the subject. Returns whether the answer depends on the object, or
-    /// refuses the request.
+    /// Asks all of the operation's questions about the subject. Returns whether the answer depends
+    /// on the object, or refuses the request.
     fn judge(
         &self,
         subject: Subject<'_>,
@@ -442,7 +469,9 @@ impl RequestContext {
         let told = self.told_settings();
         let settings = told.as_deref().unwrap_or(&self.arguments.settings);
         for ask in self.operation.asks {
-            if ask.about != subject.role || !ask.applies(&self.arguments, settings, subject.condition) {
+            if ask.about != subject.role
+                || !ask.applies(&self.arguments, settings, subject.condition)
+            {
                 continue;
             }
             needs_object |= self.ask(ask, Some(subject), object, is_final, rules)?;
@@ -477,7 +506,10 @@ impl RequestContext {
             object,
             settings: told.as_deref().or(are_settings_known.then_some(&self.arguments.settings)),
             listing: self.arguments.listing(),
-            writing: Writing { condition: subject.map(|subject| subject.condition), ..self.writing() },
+            writing: Writing {
+                condition: subject.map(|subject| subject.condition),
+                ..self.writing()
+            },
             conditions: self.conditions(),
         };
         let verdict = match auth::authorize(&question, rules) {
@@ -489,7 +521,8 @@ impl RequestContext {
             {
                 return Ok(false);
             }
-            // Who may write by the bucket's ACL may also set the ACL and the tags of the new object.
+            // Who may write by the bucket's ACL may also set the ACL and the tags of the new
+            // object.
             Verdict::Denied(Reason::NoRule)
                 if ask.is_about_new_object()
                     && matches!(ask.action, Action::PutObjectAcl | Action::PutObjectTagging) =>
@@ -506,8 +539,11 @@ impl RequestContext {
                 }
                 Ok(false)
             }
-            // Nothing can be written to an upload that is not in progress. A repeated Complete gets its first answer again.
-            Verdict::NeedsObject if ask.action == Action::PutObject && self.is_upload_missing() => Ok(false),
+            // Nothing can be written to an upload that is not in progress. A repeated Complete gets
+            // its first answer again.
+            Verdict::NeedsObject if ask.action == Action::PutObject && self.is_upload_missing() => {
+                Ok(false)
+            }
             Verdict::NeedsObject => Ok(true),
             Verdict::Denied(Reason::OnlyBucketOwner(_)) => {
                 Err(S3Error::method_not_allowed(self.parts.method.as_str(), "BUCKETPOLICY"))
@@ -518,7 +554,8 @@ impl RequestContext {
         }
     }
 
-    /// Whether the caller may learn that an object does not exist. To others it must look like one that they may not read.
+    /// Whether the caller may learn that an object does not exist. To others it must look like one
+    /// that they may not read.
     fn may_learn_absence(&self, subject: Subject<'_>, owner: &str, rules: &BucketRules) -> bool {
         let question = Question {
             requester: self.caller.requester(),
@@ -539,8 +576,11 @@ impl RequestContext {
     fn hide_absence(&self, subject: Subject<'_>) -> S3Error {
         let (bucket, key) = (subject.bucket, subject.key.unwrap_or_default());
         let who = self.caller.requester().name();
-        let what = subject.version_id.map_or_else(String::new, |id| format!("version {} of ", clip(id)));
-        S3Error::access_denied(format!("there is no {what}{bucket}/{key}, and {who} may not list the bucket"))
+        let what =
+            subject.version_id.map_or_else(String::new, |id| format!("version {} of ", clip(id)));
+        S3Error::access_denied(format!(
+            "there is no {what}{bucket}/{key}, and {who} may not list the bucket"
+        ))
     }
 
     /// Decides by the object what [`Self::permit`] could not decide without it. For handlers inside
@@ -557,7 +597,8 @@ impl RequestContext {
         self.permit_object(subject, bucket, object_of(found))
     }
 
-    /// Checks a permission that the operation needs only for this object. None: the object that the request creates.
+    /// Checks a permission that the operation needs only for this object. None: the object that the
+    /// request creates.
     pub(crate) fn permit_also(
         &self,
         action: Action,
@@ -572,7 +613,8 @@ impl RequestContext {
 
     /// Whether the caller may also learn this of an object.
     pub(crate) fn may_learn(&self, action: Action, bucket: &Bucket, found: &KeyInfo) -> bool {
-        self.target().is_ok_and(|target| self.permit_also(action, target, bucket, Some(found)).is_ok())
+        self.target()
+            .is_ok_and(|target| self.permit_also(action, target, bucket, Some(found)).is_ok())
     }
 
     fn permit_object(
@@ -585,7 +627,8 @@ impl RequestContext {
         refuse_undecided(self.judge(subject, Some(object), true, &rules)?)
     }
 
-    /// Looks up the object or upload that the request is about, if permission depends on it, and decides.
+    /// Looks up the object or upload that the request is about, if permission depends on it, and
+    /// decides.
     async fn authorize_by_object(
         &self,
         subject: Subject<'_>,
@@ -611,8 +654,10 @@ impl RequestContext {
             match session.call(request).await {
                 Ok(found) => {
                     self.permit_object(subject, &bucket, object_of(&found.info))?;
-                    bucket.judged =
-                        Some(JudgedObject { version: found.info.judged(), etag: Some(found.info.head.etag) });
+                    bucket.judged = Some(JudgedObject {
+                        version: found.info.judged(),
+                        etag: Some(found.info.head.etag),
+                    });
                 }
                 Err(CallError::Rejected(
                     Rejection::NoSuchKey | Rejection::NoSuchVersion | Rejection::IsDeleteMarker(_),
@@ -628,7 +673,8 @@ impl RequestContext {
     }
 
     /// Checks permission for each key of an operation on many keys. Returns the
-    /// bucket that was used, and for each key a refusal or the object by which it was permitted, if that mattered.
+    /// bucket that was used, and for each key a refusal or the object by which it was permitted, if
+    /// that mattered.
     pub(crate) async fn permit_keys(
         &self,
         mut bucket: Bucket,
@@ -650,7 +696,9 @@ impl RequestContext {
                 Ok(false) => Ok(None),
                 Ok(true) => {
                     let unsettled = Bucket { needs_object: true, ..bucket.clone() };
-                    match self.authorize_by_object(Subject::of_list(&bucket.info.name, *key), unsettled).await
+                    match self
+                        .authorize_by_object(Subject::of_list(&bucket.info.name, *key), unsettled)
+                        .await
                     {
                         Ok(settled) => Ok(settled.judged),
                         Err(Interrupted::Refused(refusal)) => Err(refusal),
@@ -662,8 +710,13 @@ impl RequestContext {
         Ok((bucket, permitted))
     }
 
-    /// Judges each key without its object. The bucket gets rules that bound the work for all keys together.
-    async fn judge_keys(&self, bucket: &mut Bucket, keys: &[ListedKey<'_>]) -> Vec<Result<bool, S3Error>> {
+    /// Judges each key without its object. The bucket gets rules that bound the work for all keys
+    /// together.
+    async fn judge_keys(
+        &self,
+        bucket: &mut Bucket,
+        keys: &[ListedKey<'_>],
+    ) -> Vec<Result<bool, S3Error>> {
         bucket.rules = bucket.rules.for_batch(keys.len());
         let (name, rules) = (&bucket.info.name, bucket.rules.of_owner(&bucket.info.owner.id.0));
 
@@ -675,9 +728,12 @@ impl RequestContext {
         verdicts
     }
 
-    /// Runs `work` with the request's bucket if the caller may perform the operation on it. If OM answers
-    /// that the bucket or the user has changed, decides again and repeats `work`.
-    pub(crate) async fn with_bucket<T, E, Fut>(&self, work: impl Fn(Bucket) -> Fut) -> Result<T, S3Error>
+    /// Runs `work` with the request's bucket if the caller may perform the operation on it. If OM
+    /// answers that the bucket or the user has changed, decides again and repeats `work`.
+    pub(crate) async fn with_bucket<T, E, Fut>(
+        &self,
+        work: impl Fn(Bucket) -> Fut,
+    ) -> Result<T, S3Error>
     where
         E: Into<Interrupted>,
         Fut: Future<Output = Result<T, E>>,
@@ -685,9 +741,12 @@ impl RequestContext {
         Ok(self.with_bucket_of(self.target()?, work).await?)
     }
 
-    /// Like [`Self::with_bucket`], for use inside [`Self::with_bucket_of`] with the source of a copy. Errors
-    /// that concern the source are passed on to that call.
-    pub(crate) async fn with_target<T, E, Fut>(&self, work: impl Fn(Bucket) -> Fut) -> Result<T, Interrupted>
+    /// Like [`Self::with_bucket`], for use inside [`Self::with_bucket_of`] with the source of a
+    /// copy. Errors that concern the source are passed on to that call.
+    pub(crate) async fn with_target<T, E, Fut>(
+        &self,
+        work: impl Fn(Bucket) -> Fut,
+    ) -> Result<T, Interrupted>
     where
         E: Into<Interrupted>,
         Fut: Future<Output = Result<T, E>>,
@@ -712,8 +771,8 @@ impl RequestContext {
         self.with_object_of(subject, settled).await
     }
 
-    /// Like [`Self::with_bucket_of`], but permission may still depend on the object. `work` looks it up and calls
-    /// [`Self::permit_found`].
+    /// Like [`Self::with_bucket_of`], but permission may still depend on the object. `work` looks
+    /// it up and calls [`Self::permit_found`].
     pub(crate) async fn with_object_of<T, Fut>(
         &self,
         subject: Subject<'_>,
@@ -735,9 +794,13 @@ impl RequestContext {
             if decisions == DECISIONS_MAX
                 || !self.may_decide_again(subject.bucket, &interrupted, asked).await?
             {
-                let is_hidden =
-                    interrupted.tells_absence() && !self.may_learn_absence(subject, &info.owner.id.0, &rules);
-                return Err(if is_hidden { self.hide_absence(subject).into() } else { interrupted });
+                let is_hidden = interrupted.tells_absence()
+                    && !self.may_learn_absence(subject, &info.owner.id.0, &rules);
+                return Err(if is_hidden {
+                    self.hide_absence(subject).into()
+                } else {
+                    interrupted
+                });
             }
         }
     }
@@ -749,7 +812,9 @@ impl RequestContext {
         interrupted: &Interrupted,
         asked: Instant,
     ) -> Result<bool, S3Error> {
-        let Interrupted::Call(CallError::Rejected(rejection)) = interrupted else { return Ok(false) };
+        let Interrupted::Call(CallError::Rejected(rejection)) = interrupted else {
+            return Ok(false);
+        };
         match rejection {
             Rejection::StaleBucket(info) => {
                 self.gateway.buckets.update(info, asked);
@@ -768,8 +833,8 @@ impl RequestContext {
         }
     }
 
-    /// Verifies the signature again after the access key has changed. Fails if the key now belongs to another
-    /// user.
+    /// Verifies the signature again after the access key has changed. Fails if the key now belongs
+    /// to another user.
     async fn authenticate_again(&self) -> Result<(), S3Error> {
         let Caller::User(user) = &self.caller else { return Ok(()) };
         if let Some(scope) = &user.key_scope {

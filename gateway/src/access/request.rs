@@ -15,7 +15,9 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use tracing::Instrument;
 use wire::clock::UnixMs;
 use wire::names::{BucketName, KeyName};
-use wire::om::{BucketInfo, DataKeyHolder, KeySettings, StorageClass, UploadInfo, UserId, UserInfo};
+use wire::om::{
+    BucketInfo, DataKeyHolder, KeySettings, StorageClass, UploadInfo, UserId, UserInfo,
+};
 
 use crate::access::authentication::{Caller, User};
 use crate::access::budget::{Grant, UNCHARGED_BYTES};
@@ -28,7 +30,8 @@ use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
 use crate::protocol::target::Target;
 
-/// Memory in bytes that an entry of a listing usually takes, in OM's page and in the answer together.
+/// Memory in bytes that an entry of a listing usually takes, in OM's page and in the answer
+/// together.
 const LISTED_ENTRY_BYTES: usize = 1024;
 
 /// The connection that a request came over.
@@ -51,8 +54,8 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Charges the connection to the payer of a request for `path`, and returns that payer. Fails if the payer has too
-    /// many connections.
+    /// Charges the connection to the payer of a request for `path`, and returns that payer. Fails
+    /// if the payer has too many connections.
     pub(crate) fn charge(&self, caller: &Caller, path: &str) -> Result<Payer, S3Error> {
         let payer = self.payer(caller, path);
         if let Some(slot) = &self.slot {
@@ -63,9 +66,12 @@ impl Connection {
 
     fn payer(&self, caller: &Caller, path: &str) -> Payer {
         match caller {
-            Caller::User(user) => {
-                Payer::signed(&user.identity.user_id, user.verified.signature().scheme, path, self.address)
-            }
+            Caller::User(user) => Payer::signed(
+                &user.identity.user_id,
+                user.verified.signature().scheme,
+                path,
+                self.address,
+            ),
             Caller::LogDelivery(source) => Payer::user(&source.owner),
             Caller::Anonymous(_) => Payer::stranger(self.address),
         }
@@ -111,8 +117,8 @@ pub(crate) struct Resolved {
     source_bucket: OnceLock<BucketName>,
 }
 
-/// An authenticated request. It is shared by reference count, so work that outlives the connection can keep
-/// it.
+/// An authenticated request. It is shared by reference count, so work that outlives the connection
+/// can keep it.
 pub(crate) struct RequestContext {
     /// The state that all requests share.
     pub(crate) gateway: Arc<Gateway>,
@@ -142,14 +148,14 @@ pub(crate) struct RequestContext {
     pub(crate) findings: Arc<Mutex<Findings>>,
     /// See [`Self::witness`]. 0 while it is not known.
     pub(crate) witness: AtomicU64,
-    /// The OM index at which the version that is read was written. 0 while it is not known. Used only in
-    /// witness mode.
+    /// The OM index at which the version that is read was written. 0 while it is not known. Used
+    /// only in witness mode.
     pub(crate) version_witness: AtomicU64,
 }
 
 impl RequestContext {
-    /// Returns a request for a key that this request stands for: the PutObject of a form, whose fields have become
-    /// headers, or a page of a website.
+    /// Returns a request for a key that this request stands for: the PutObject of a form, whose
+    /// fields have become headers, or a page of a website.
     pub(crate) fn for_key(&self, caller: Caller, key: KeyName, mut headers: HeaderMap) -> Self {
         // Policies can refer to what the browser says of itself. No field of the form can.
         for name in [USER_AGENT, REFERER] {
@@ -158,8 +164,12 @@ impl RequestContext {
                 headers.insert(name, value.clone());
             }
         }
-        let arguments =
-            Arguments::parse(self.operation.arguments, &headers, &Query::default(), self.received_ms);
+        let arguments = Arguments::parse(
+            self.operation.arguments,
+            &headers,
+            &Query::default(),
+            self.received_ms,
+        );
         Self {
             gateway: self.gateway.clone(),
             received_ms: self.received_ms,
@@ -185,8 +195,8 @@ impl RequestContext {
         self.merged_headers.as_ref().unwrap_or(&self.parts.headers)
     }
 
-    /// Returns a header as text, or None if it is missing or not ASCII. Use `headers` for values that may
-    /// hold any bytes.
+    /// Returns a header as text, or None if it is missing or not ASCII. Use `headers` for values
+    /// that may hold any bytes.
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers().get(name).and_then(|value| value.to_str().ok())
     }
@@ -207,7 +217,8 @@ impl RequestContext {
 
     /// Returns what the request writes, as far as it is known by now.
     pub(super) fn writing(&self) -> Writing<'_> {
-        let mut writing = Writing { is_partial: self.operation.is_partial, ..self.arguments.writing() };
+        let mut writing =
+            Writing { is_partial: self.operation.is_partial, ..self.arguments.writing() };
 
         if let Some(Some((class, encryption))) = self.resolved.upload.get() {
             // Most uploads of the default class have named none.
@@ -225,11 +236,15 @@ impl RequestContext {
         writing
     }
 
-    /// Tells the authorizer which multipart upload the request continues, or that there is no such upload in progress.
+    /// Tells the authorizer which multipart upload the request continues, or that there is no such
+    /// upload in progress.
     pub(crate) fn continues(&self, upload: Option<&UploadInfo>) {
-        let holder =
-            |upload: &UploadInfo| upload.encryption.as_ref().map(|encryption| encryption.holder.clone());
-        self.resolved.upload.get_or_init(|| upload.map(|upload| (upload.storage_class, holder(upload))));
+        let holder = |upload: &UploadInfo| {
+            upload.encryption.as_ref().map(|encryption| encryption.holder.clone())
+        };
+        self.resolved
+            .upload
+            .get_or_init(|| upload.map(|upload| (upload.storage_class, holder(upload))));
     }
 
     /// Whether [`Self::continues`] was told that the upload is not in progress.
@@ -244,10 +259,12 @@ impl RequestContext {
         }
     }
 
-    /// Tells the authorizer which tags and so on the request sets by its body or by the source of a copy. Policies can refer
-    /// to them, so a handler calls this before the call to OM that sets them.
+    /// Tells the authorizer which tags and so on the request sets by its body or by the source of a
+    /// copy. Policies can refer to them, so a handler calls this before the call to OM that sets
+    /// them.
     pub(crate) fn sets(&self, settings: KeySettings) {
-        *self.resolved.settings.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(settings));
+        *self.resolved.settings.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(Arc::new(settings));
     }
 
     /// Returns what [`Self::sets`] was told last.
@@ -260,8 +277,8 @@ impl RequestContext {
         note(&mut self.findings.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Records the OM index at which the request took effect. A later call replaces the index of an earlier
-    /// one.
+    /// Records the OM index at which the request took effect. A later call replaces the index of an
+    /// earlier one.
     pub(crate) fn witness(&self, index: u64) {
         self.witness.store(index, Ordering::Release);
     }
@@ -288,9 +305,9 @@ impl RequestContext {
     pub(crate) fn user(&self) -> Result<&User, S3Error> {
         match &self.caller {
             Caller::User(user) => Ok(user),
-            Caller::Anonymous(_) | Caller::LogDelivery(_) => {
-                Err(S3Error::access_denied("the request has no signature, and this operation needs one"))
-            }
+            Caller::Anonymous(_) | Caller::LogDelivery(_) => Err(S3Error::access_denied(
+                "the request has no signature, and this operation needs one",
+            )),
         }
     }
 
@@ -299,8 +316,8 @@ impl RequestContext {
         self.connection.payer(&self.caller, self.parts.uri.path())
     }
 
-    /// Waits until a stranger or a link may look up an object. Thousands of them can arrive at once, and the calls of
-    /// users to OM must not queue behind theirs. A user needs no turn.
+    /// Waits until a stranger or a link may look up an object. Thousands of them can arrive at
+    /// once, and the calls of users to OM must not queue behind theirs. A user needs no turn.
     pub(crate) async fn lookup_turn(&self) -> Result<Option<Grant>, S3Error> {
         let payer = self.payer();
         if payer.group.is_none() {
@@ -311,17 +328,24 @@ impl RequestContext {
     }
 
     /// Waits for the memory to read or write a document. A small one needs no grant.
-    pub(crate) async fn reserve_document(&self, bytes: usize) -> Result<Option<Arc<Grant>>, S3Error> {
+    pub(crate) async fn reserve_document(
+        &self,
+        bytes: usize,
+    ) -> Result<Option<Arc<Grant>>, S3Error> {
         if bytes <= UNCHARGED_BYTES {
             return Ok(None);
         }
-        let grant = Arc::new(self.gateway.document_memory.reserve(&self.payer(), bytes, bytes).await?);
+        let grant =
+            Arc::new(self.gateway.document_memory.reserve(&self.payer(), bytes, bytes).await?);
         self.found(|found| found.document = Some(grant.clone()));
         Ok(Some(grant))
     }
 
     /// Waits for the memory to make a listing.
-    pub(crate) async fn reserve_listing(&self, entries_max: u32) -> Result<Option<Arc<Grant>>, S3Error> {
+    pub(crate) async fn reserve_listing(
+        &self,
+        entries_max: u32,
+    ) -> Result<Option<Arc<Grant>>, S3Error> {
         self.reserve_document(entries_max as usize * LISTED_ENTRY_BYTES).await
     }
 
@@ -346,8 +370,8 @@ pub(crate) async fn detached<T: Send + 'static>(
             tracing::error!(%error, "a request's work panicked");
             Err(S3Error::internal("We encountered an internal error. Please try again."))
         }
-        Err(_) => {
-            Err(S3Error::unavailable("The server is shutting down. The outcome of the request is not known."))
-        }
+        Err(_) => Err(S3Error::unavailable(
+            "The server is shutting down. The outcome of the request is not known.",
+        )),
     }
 }

@@ -1,8 +1,8 @@
 //! The rules of a bucket: its policy, ACL, ownership controls and block of public access.
 //!
-//! They are four documents of the bucket's configuration. They are parsed once for each version of it. A bucket without
-//! these documents, which is what most are, has the rules of a new bucket on AWS: its owner owns all objects, ACLs do not
-//! count, and public access is blocked.
+//! They are four documents of the bucket's configuration. They are parsed once for each version of
+//! it. A bucket without these documents, which is what most are, has the rules of a new bucket on
+//! AWS: its owner owns all objects, ACLs do not count, and public access is blocked.
 //!
 //! Not here: what the rules allow (auth), how clients read and write them (`bucket::config`).
 
@@ -24,7 +24,8 @@ use crate::access::gateway::Gateway;
 pub(crate) static POLICY: ConfigKind = ConfigKind::from_static("policy");
 /// The bucket's [`Acl`]. Without this document it is the private one.
 pub(crate) static ACL: ConfigKind = ConfigKind::from_static("acl");
-/// An `Option<Ownership>`. It is None if the client has deleted the ownership controls of a new bucket.
+/// An `Option<Ownership>`. It is None if the client has deleted the ownership controls of a new
+/// bucket.
 pub(crate) static OWNERSHIP: ConfigKind = ConfigKind::from_static("ownership");
 /// An `Option<PublicAccessBlock>`. It is None if the client has deleted that of a new bucket.
 pub(crate) static PUBLIC_ACCESS_BLOCK: ConfigKind = ConfigKind::from_static("public-access-block");
@@ -48,7 +49,8 @@ pub(crate) struct BucketRules {
     pub(crate) ownership: Option<Ownership>,
     /// Its block of public access.
     pub(crate) block: Option<PublicAccessBlock>,
-    /// Whether one of the documents is not understood, for example because a newer program wrote it.
+    /// Whether one of the documents is not understood, for example because a newer program wrote
+    /// it.
     has_unknown_rule: bool,
 }
 
@@ -87,7 +89,8 @@ impl BucketRules {
         self.block.unwrap_or_default()
     }
 
-    /// Returns the rules as the authorizer takes them. `owner` is the canonical id of the bucket's owner.
+    /// Returns the rules as the authorizer takes them. `owner` is the canonical id of the bucket's
+    /// owner.
     pub(crate) fn of_owner<'a>(&'a self, owner: &'a str) -> Rules<'a> {
         Rules {
             owner: Some(owner),
@@ -105,7 +108,8 @@ const CACHE_BYTES: usize = 64 << 20;
 /// Approximate size of the compiled form of a policy, in multiples of its text.
 const COMPILED_SIZE: usize = 12;
 
-/// The cache of rules, by bucket, version of its configuration, and name. The name matters for a policy that names a link.
+/// The cache of rules, by bucket, version of its configuration, and name. The name matters for a
+/// policy that names a link.
 pub(super) struct KnownRules {
     known: ByteCache<(BucketId, u64, BucketName), Arc<BucketRules>>,
 }
@@ -117,10 +121,11 @@ impl KnownRules {
 }
 
 impl Gateway {
-    /// Returns the rules of a bucket as they were at the version in `info`. Fails with `StaleBucket` if the configuration has
-    /// changed since.
+    /// Returns the rules of a bucket as they were at the version in `info`. Fails with
+    /// `StaleBucket` if the configuration has changed since.
     pub(crate) async fn rules(&self, info: &BucketInfo) -> Result<Arc<BucketRules>, CallError> {
-        let is_rule = |kind: &ConfigKind| [&POLICY, &ACL, &OWNERSHIP, &PUBLIC_ACCESS_BLOCK].contains(&kind);
+        let is_rule =
+            |kind: &ConfigKind| [&POLICY, &ACL, &OWNERSHIP, &PUBLIC_ACCESS_BLOCK].contains(&kind);
         if !info.settings.documents.iter().any(is_rule) {
             return Ok(RULES_OF_NEW.clone());
         }
@@ -159,9 +164,13 @@ fn parse(
 
     let mut has_unknown_rule = false;
     let policy = policy.and_then(|text| {
-        // Earlier versions stored a policy with the name of the link through which it was set. It still holds for that link.
+        // Earlier versions stored a policy with the name of the link through which it was set. It
+        // still holds for that link.
         let parse = |name: &BucketName| Policy::parse(&text, name.as_str());
-        parse(info.source_name()).or_else(|_| parse(&info.name)).inspect_err(|_| has_unknown_rule = true).ok()
+        parse(info.source_name())
+            .or_else(|_| parse(&info.name))
+            .inspect_err(|_| has_unknown_rule = true)
+            .ok()
     });
     BucketRules {
         policy,

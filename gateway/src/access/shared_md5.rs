@@ -1,13 +1,14 @@
 //! Computes the MD5 of all bodies that are being read, several at once.
 //!
-//! A core hashes eight bodies in the time of one (`md5-lanes`). So bytes wait until some body has a whole
-//! batch of them or has ended. Then a thread of low priority hashes them together with what waits of other bodies.
-//! Bodies that arrive equally fast thus share each batch. A body that is alone is hashed batch by batch.
+//! A core hashes eight bodies in the time of one (`md5-lanes`). So bytes wait until some body has a
+//! whole batch of them or has ended. Then a thread of low priority hashes them together with what
+//! waits of other bodies. Bodies that arrive equally fast thus share each batch. A body that is
+//! alone is hashed batch by batch.
 //!
 //! Invariants:
 //! * No body waits for bytes of another one.
-//! * Nothing is locked while a thread hashes, and these threads lock nothing. With their low priority, they could hold a lock
-//!   for long.
+//! * Nothing is locked while a thread hashes, and these threads lock nothing. With their low
+//!   priority, they could hold a lock for long.
 //! * A body that is dropped leaves nothing behind.
 //!
 //! Not here: the other digests of a body (`body::digest`), and its memory (`budget`).
@@ -92,8 +93,9 @@ impl SharedMd5 {
         }
     }
 
-    /// Takes the bytes that are due, and fills the remaining lanes with the bodies of which most is waiting.
-    /// Returns None if nothing is due, or if other threads hash the bodies for which something is.
+    /// Takes the bytes that are due, and fills the remaining lanes with the bodies of which most is
+    /// waiting. Returns None if nothing is due, or if other threads hash the bodies for which
+    /// something is.
     fn take_due(&self) -> Option<Group<'_>> {
         let mut bodies = self.bodies.lock();
         let mut ready: Vec<_> = bodies
@@ -101,9 +103,12 @@ impl SharedMd5 {
             .iter_mut()
             .filter(|(_, body)| body.md5.is_some() && !body.waiting.is_empty())
             .collect();
-        ready.sort_unstable_by_key(|(_, body)| (body.due.unwrap_or(u64::MAX), Reverse(body.waiting_bytes)));
+        ready.sort_unstable_by_key(|(_, body)| {
+            (body.due.unwrap_or(u64::MAX), Reverse(body.waiting_bytes))
+        });
         ready.first().filter(|(_, body)| body.due.is_some())?;
-        let mut group = Group { shared: self, numbers: Vec::new(), taken: Vec::new(), hashed: Vec::new() };
+        let mut group =
+            Group { shared: self, numbers: Vec::new(), taken: Vec::new(), hashed: Vec::new() };
         for (number, body) in ready.into_iter().take(messages_at_once()) {
             let Some(md5) = body.md5.take() else { continue };
             group.numbers.push(*number);
@@ -160,7 +165,8 @@ pub(crate) struct BodyMd5 {
 }
 
 impl BodyMd5 {
-    /// Adds the next bytes. Waits while two batches are in memory. So a body goes on while a thread starts.
+    /// Adds the next bytes. Waits while two batches are in memory. So a body goes on while a thread
+    /// starts.
     pub(crate) async fn add(&mut self, data: Bytes) -> Result<(), S3Error> {
         let most = 2 * self.batch_bytes;
         self.wait_until(|body| body.taken_bytes + body.waiting_bytes < most).await?;

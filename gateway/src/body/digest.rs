@@ -1,7 +1,7 @@
 //! Computes the digests of a body except MD5: CRC64NVME, and any that the request asks for.
 //!
-//! Not here: MD5 (`access::shared_md5`), which digests a request asks for (`protocol::checksum`), CRCs of
-//! chunks (client).
+//! Not here: MD5 (`access::shared_md5`), which digests a request asks for (`protocol::checksum`),
+//! CRCs of chunks (client).
 
 use crc_fast::{CrcAlgorithm, Digest as Crc};
 use sha2::{Digest, Sha256};
@@ -34,8 +34,8 @@ pub(crate) struct DigestValues {
     pub(crate) md5: [u8; 16],
     /// SHA-256, if it was computed.
     pub(crate) sha256: Option<[u8; 32]>,
-    /// The checksums to store with the key: CRC64NVME, and that of the requested algorithm if it is another
-    /// one.
+    /// The checksums to store with the key: CRC64NVME, and that of the requested algorithm if it is
+    /// another one.
     pub(crate) checksums: Vec<Checksum>,
 }
 
@@ -56,7 +56,8 @@ impl Digests {
         };
         Self {
             crc64: Crc::new(CrcAlgorithm::Crc64Nvme),
-            sha256: (plan.sha256 || plan.algorithm == Some(ChecksumAlgorithm::Sha256)).then(Sha256::new),
+            sha256: (plan.sha256 || plan.algorithm == Some(ChecksumAlgorithm::Sha256))
+                .then(Sha256::new),
             other: plan.algorithm.filter(is_other).map(Hasher::new),
             length: 0,
         }
@@ -73,8 +74,8 @@ impl Digests {
         }
     }
 
-    /// Returns the digests with the body's MD5. SHA-256 becomes a stored checksum only if `plan.algorithm`
-    /// names it.
+    /// Returns the digests with the body's MD5. SHA-256 becomes a stored checksum only if
+    /// `plan.algorithm` names it.
     pub(crate) fn finish(self, plan: DigestPlan, md5: [u8; 16]) -> DigestValues {
         let sha256: Option<[u8; 32]> = self.sha256.map(|sha256| sha256.finalize().into());
         let mut checksums =
@@ -103,7 +104,8 @@ mod tests {
             let mut digests = Digests::new(plan);
             digests.update(b"1234");
             digests.update(b"56789");
-            let md5: [u8; 16] = Hasher::hash(ChecksumAlgorithm::Md5, b"123456789").try_into().unwrap();
+            let md5: [u8; 16] =
+                Hasher::hash(ChecksumAlgorithm::Md5, b"123456789").try_into().unwrap();
             let values = digests.finish(plan, md5);
             let expected = Hasher::hash(algorithm, b"123456789");
             assert_eq!(values.checksum(algorithm).unwrap().value, expected, "{algorithm:?}");

@@ -1,8 +1,10 @@
-//! Encrypts the bytes of objects on their way to datanodes, and decrypts them on their way back (AES-256-GCM).
+//! Encrypts the bytes of objects on their way to datanodes, and decrypts them on their way back
+//! (AES-256-GCM).
 //!
-//! `wire::segments` says how the bytes are laid out. The nonce of a segment has 8 random bytes, which are the same for all
-//! segments of a body, and the number of the segment. So two bodies can have the same data key, and segments that were moved,
-//! left out or taken from another body are noticed.
+//! `wire::segments` says how the bytes are laid out. The nonce of a segment has 8 random bytes,
+//! which are the same for all segments of a body, and the number of the segment. So two bodies can
+//! have the same data key, and segments that were moved, left out or taken from another body are
+//! noticed.
 //!
 //! Invariant: no byte is returned before the tag of its segment was checked.
 //!
@@ -51,13 +53,19 @@ pub(crate) struct Encryptor {
     random: [u8; RANDOM_BYTES],
     /// The number of the current segment.
     index: u32,
-    /// The current segment: its nonce, and the plain bytes that have arrived. Empty before its first byte.
+    /// The current segment: its nonce, and the plain bytes that have arrived. Empty before its
+    /// first byte.
     open: BytesMut,
 }
 
 impl Encryptor {
     pub(crate) fn new(key: &DataKey) -> Self {
-        Self { cipher: cipher(&key.0), random: wire::random::array(), index: 0, open: BytesMut::new() }
+        Self {
+            cipher: cipher(&key.0),
+            random: wire::random::array(),
+            index: 0,
+            open: BytesMut::new(),
+        }
     }
 
     /// Adds bytes of the body. Returns the segments that are complete.
@@ -98,7 +106,8 @@ impl Encryptor {
 
     /// Encrypts the segment that begins at `start`.
     fn close(&mut self, out: &mut BytesMut, start: usize) {
-        let (nonce, plain) = out[start..].split_first_chunk_mut().expect("a segment begins with its nonce");
+        let (nonce, plain) =
+            out[start..].split_first_chunk_mut().expect("a segment begins with its nonce");
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let tag = self.cipher.seal_in_place_separate_tag(nonce, Aad::empty(), plain);
         out.extend_from_slice(tag.expect("a segment is far below the cipher's limit").as_ref());
@@ -122,18 +131,28 @@ pub(super) struct Decryptor {
 }
 
 impl Decryptor {
-    /// Begins to decrypt the bytes `wanted` of an object. It must be given the bytes of `wire::segments::stored_range`.
+    /// Begins to decrypt the bytes `wanted` of an object. It must be given the bytes of
+    /// `wire::segments::stored_range`.
     pub(super) fn new(key: &DataKey, size: u64, parts: Vec<PartRun>, wanted: Range<u64>) -> Self {
         let segments = Segments::new(size, &parts, wanted.start).peekable();
-        Self { cipher: cipher(&key.0), size, parts, segments, wanted, random: None, held: BytesMut::new() }
+        Self {
+            cipher: cipher(&key.0),
+            size,
+            parts,
+            segments,
+            wanted,
+            random: None,
+            held: BytesMut::new(),
+        }
     }
 
-    /// Goes back to `position`, which is in the bytes that were returned last or at their end. Returns the position of the
-    /// stored bytes that must be added next.
+    /// Goes back to `position`, which is in the bytes that were returned last or at their end.
+    /// Returns the position of the stored bytes that must be added next.
     pub(super) fn rewind(&mut self, position: u64) -> u64 {
         let segments = Segments::new(self.size, &self.parts, position);
         let stored = segments.stored_start();
-        (self.segments, self.wanted.start, self.held) = (segments.peekable(), position, BytesMut::new());
+        (self.segments, self.wanted.start, self.held) =
+            (segments.peekable(), position, BytesMut::new());
         stored
     }
 
@@ -166,7 +185,8 @@ impl Decryptor {
             let plain = self.open(&mut run[written..read + length], read - written, &segment)?;
             read += length;
             // Bytes before the range are dropped.
-            let needless = (self.wanted.start.saturating_sub(segment.plain.start) as usize).min(plain);
+            let needless =
+                (self.wanted.start.saturating_sub(segment.plain.start) as usize).min(plain);
             run.copy_within(written + needless..written + plain, written);
             written += plain - needless;
             self.segments.next();
@@ -179,7 +199,8 @@ impl Decryptor {
         Ok(run.freeze())
     }
 
-    /// Decrypts the segment that begins at `from` in `run`, and moves its bytes to the beginning. Returns their number.
+    /// Decrypts the segment that begins at `from` in `run`, and moves its bytes to the beginning.
+    /// Returns their number.
     fn open(&mut self, run: &mut [u8], from: usize, segment: &Segment) -> Result<usize, Failure> {
         let damaged = |why| Failure::new(Status::Corrupt, format!("an encrypted segment {why}"));
         let nonce: [u8; NONCE_BYTES] =
@@ -188,7 +209,9 @@ impl Decryptor {
         if segment.index == 0 {
             self.random = None;
         }
-        if index != segment.index.to_be_bytes() || self.random.is_some_and(|expected| expected != *random) {
+        if index != segment.index.to_be_bytes()
+            || self.random.is_some_and(|expected| expected != *random)
+        {
             return Err(damaged("is not in its place"));
         }
         self.random = random.try_into().ok();
@@ -214,7 +237,8 @@ mod tests {
     fn encrypted(body: &[u8], piece: usize) -> Vec<u8> {
         let mut encryptor = Encryptor::new(&KEY);
         let pieces: Vec<Bytes> = body.chunks(piece).map(Bytes::copy_from_slice).collect();
-        let mut stored: Vec<u8> = pieces.iter().flat_map(|piece| encryptor.add(piece).to_vec()).collect();
+        let mut stored: Vec<u8> =
+            pieces.iter().flat_map(|piece| encryptor.add(piece).to_vec()).collect();
         stored.extend_from_slice(&encryptor.finish());
         stored
     }
@@ -228,7 +252,8 @@ mod tests {
     ) -> Result<Vec<u8>, Status> {
         let wanted = wanted.start as u64..wanted.end as u64;
         let range = stored_range(size as u64, parts, &wanted);
-        let sent = stored.get(range.start as usize..stored.len().min(range.end as usize)).unwrap_or(&[]);
+        let sent =
+            stored.get(range.start as usize..stored.len().min(range.end as usize)).unwrap_or(&[]);
         let mut decryptor = Decryptor::new(&KEY, size as u64, parts.to_vec(), wanted);
         let mut all = Vec::new();
         for run in sent.chunks(run) {
@@ -244,12 +269,18 @@ mod tests {
     fn any_range_comes_back() {
         let first = body(2 * PLAIN + 100, 1);
         let second = body(PLAIN, 2);
-        let parts =
-            [PartRun { count: 1, size: first.len() as u64 }, PartRun { count: 1, size: second.len() as u64 }];
+        let parts = [
+            PartRun { count: 1, size: first.len() as u64 },
+            PartRun { count: 1, size: second.len() as u64 },
+        ];
         let whole = [first.clone(), second.clone()].concat();
         let stored = [encrypted(&first, 70_000), encrypted(&second, 1000)].concat();
-        assert_eq!(stored.len() as u64, stored_bytes(first.len() as u64) + stored_bytes(PLAIN_BYTES));
-        let edges = [0, 1, PLAIN - 1, PLAIN, 2 * PLAIN + 99, first.len(), first.len() + 1, whole.len()];
+        assert_eq!(
+            stored.len() as u64,
+            stored_bytes(first.len() as u64) + stored_bytes(PLAIN_BYTES)
+        );
+        let edges =
+            [0, 1, PLAIN - 1, PLAIN, 2 * PLAIN + 99, first.len(), first.len() + 1, whole.len()];
         for (at, start) in edges.into_iter().enumerate() {
             for end in &edges[at + 1..] {
                 for run in [CHUNK_BYTES, 4 * CHUNK_BYTES, 50_001] {
@@ -274,10 +305,15 @@ mod tests {
         let mut swapped = stored.clone();
         swapped[..2 * CHUNK_BYTES].rotate_left(CHUNK_BYTES);
         assert_eq!(outcome(swapped), Err(Status::Corrupt), "swapped segments");
-        let of_another = [&stored[..CHUNK_BYTES], &encrypted(&body, 1 << 20)[CHUNK_BYTES..]].concat();
+        let of_another =
+            [&stored[..CHUNK_BYTES], &encrypted(&body, 1 << 20)[CHUNK_BYTES..]].concat();
         assert_eq!(outcome(of_another), Err(Status::Corrupt), "segments of another body");
         for end in [stored.len() - 1, 2 * CHUNK_BYTES, 10] {
-            assert_eq!(outcome(stored[..end].to_vec()), Err(Status::Corrupt), "cut after {end} bytes");
+            assert_eq!(
+                outcome(stored[..end].to_vec()),
+                Err(Status::Corrupt),
+                "cut after {end} bytes"
+            );
         }
     }
 

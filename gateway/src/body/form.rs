@@ -1,6 +1,8 @@
-//! Reads a POST form (`multipart/form-data`, RFC 7578): some fields and then a file, which is streamed.
+//! Reads a POST form (`multipart/form-data`, RFC 7578): some fields and then a file, which is
+//! streamed.
 //!
-//! We read it ourselves because the known libraries buffer whatever the client sends faster than it is stored.
+//! We read it ourselves because the known libraries buffer whatever the client sends faster than it
+//! is stored.
 //!
 //! Invariants:
 //! * Until the file begins, at most [`FIELDS_BYTES_MAX`] and one frame of the body are in memory.
@@ -18,7 +20,8 @@ use crate::protocol::error::S3Error;
 use crate::protocol::form::{Fields, read_disposition};
 use crate::protocol::post_policy::SizeRange;
 
-/// Maximum size in bytes of everything before the file, as on AWS. What follows the file may have as much.
+/// Maximum size in bytes of everything before the file, as on AWS. What follows the file may have
+/// as much.
 const FIELDS_BYTES_MAX: usize = 20 << 10;
 /// Maximum length of a boundary in bytes (RFC 2046).
 const BOUNDARY_BYTES_MAX: usize = 70;
@@ -35,13 +38,20 @@ pub(crate) struct Form {
 impl Form {
     /// Checks that the body is a form. Reads nothing yet.
     pub(crate) fn open(context: &RequestContext, source: Source) -> Result<Self, S3Error> {
-        let content_type = context.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let content_type =
+            context.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let boundary = content_type.and_then(boundary).ok_or_else(|| {
-            S3Error::precondition_failed("Bucket POST must be of the enclosure-type multipart/form-data")
+            S3Error::precondition_failed(
+                "Bucket POST must be of the enclosure-type multipart/form-data",
+            )
         })?;
         let body = RequestBody::open(context, source)?;
         // The first delimiter has no line break before it.
-        Ok(Self { body, held: BytesMut::from("\r\n"), delimiter: format!("\r\n--{boundary}").into_bytes() })
+        Ok(Self {
+            body,
+            held: BytesMut::from("\r\n"),
+            delimiter: format!("\r\n--{boundary}").into_bytes(),
+        })
     }
 
     /// Reads the fields up to the file.
@@ -74,7 +84,8 @@ impl Form {
         }))
     }
 
-    /// Returns what precedes `pattern`, and skips the pattern. `left` is how many bytes may still be read.
+    /// Returns what precedes `pattern`, and skips the pattern. `left` is how many bytes may still
+    /// be read.
     async fn take_until(&mut self, pattern: &[u8], left: &mut usize) -> Result<Bytes, S3Error> {
         let mut searched = 0;
         loop {

@@ -1,5 +1,5 @@
-//! Reads request bodies, removes their framing, computes their digests and stores them as blocks. Reads stored
-//! bodies back.
+//! Reads request bodies, removes their framing, computes their digests and stores them as blocks.
+//! Reads stored bodies back.
 //!
 //! Not here: committing a stored body (`object`), bodies of answers (`protocol::response`).
 

@@ -1,6 +1,7 @@
 //! Reads a range of a stored object, and decrypts it if the object is encrypted.
 //!
-//! Not here: the memory for it, which the caller reserves (`object::download`, `store`), replicas and checksums (client).
+//! Not here: the memory for it, which the caller reserves (`object::download`, `store`), replicas
+//! and checksums (client).
 
 use std::ops::Range;
 
@@ -21,7 +22,8 @@ pub(crate) struct ObjectReader {
 }
 
 impl ObjectReader {
-    /// Prepares to read a version that was just looked up. It is boxed, because several futures pass it on.
+    /// Prepares to read a version that was just looked up. It is boxed, because several futures
+    /// pass it on.
     pub(crate) fn open(
         context: &RequestContext,
         bucket: BucketRef,
@@ -39,10 +41,18 @@ impl ObjectReader {
             None => (bytes, None),
         };
 
-        let nothing =
-            || LayoutPage { start: 0, entries: Vec::new(), tokens: Vec::new(), locations: Vec::new() };
-        let stored =
-            context.gateway.reader.cursor(bucket, info.write_id, layout.unwrap_or_else(nothing), range);
+        let nothing = || LayoutPage {
+            start: 0,
+            entries: Vec::new(),
+            tokens: Vec::new(),
+            locations: Vec::new(),
+        };
+        let stored = context.gateway.reader.cursor(
+            bucket,
+            info.write_id,
+            layout.unwrap_or_else(nothing),
+            range,
+        );
         Box::new(Self { stored, decryptor })
     }
 
@@ -58,9 +68,10 @@ impl ObjectReader {
         decryptor.check_end().map(|()| None)
     }
 
-    /// Frees all buffers, here and in the datanode. Reading goes on at `position`, which is in the bytes that were returned
-    /// last or at their end.
+    /// Frees all buffers, here and in the datanode. Reading goes on at `position`, which is in the
+    /// bytes that were returned last or at their end.
     pub(crate) fn rewind(&mut self, position: u64) {
-        self.stored.seek(self.decryptor.as_mut().map_or(position, |decryptor| decryptor.rewind(position)));
+        self.stored
+            .seek(self.decryptor.as_mut().map_or(position, |decryptor| decryptor.rewind(position)));
     }
 }

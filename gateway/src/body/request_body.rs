@@ -1,13 +1,14 @@
 //! Reads a request's body and removes its framing.
 //!
-//! This removes the `aws-chunked` framing and verifies its signatures with auth's decoder. It gives up on a
-//! client that sends too slowly. It does not check the digest of a plain signed body: the code that hashes
-//! the body must compare it with [`signed_hash`] before anything becomes visible.
+//! This removes the `aws-chunked` framing and verifies its signatures with auth's decoder. It gives
+//! up on a client that sends too slowly. It does not check the digest of a plain signed body: the
+//! code that hashes the body must compare it with [`signed_hash`] before anything becomes visible.
 //!
 //! Invariants:
 //! * The body has exactly as many bytes as the head declares, or reading it fails.
 //! * The bytes are not verified until [`RequestBody::next`] has returned None.
-//! * The body is not polled before the first `next`, because polling makes hyper send `100 Continue`.
+//! * The body is not polled before the first `next`, because polling makes hyper send
+//!   `100 Continue`.
 //!
 //! Not here: digests (`body::digest`) and claimed checksums (`protocol::checksum`).
 
@@ -34,17 +35,20 @@ use crate::protocol::error::S3Error;
 
 /// After an error, at most this many bytes of the body are read and discarded.
 const DRAIN_BYTES: u64 = 16 << 20;
-/// After an error, the rest of the body is read for at most this long. Then the connection is closed.
+/// After an error, the rest of the body is read for at most this long. Then the connection is
+/// closed.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
-/// A body that is read whole is charged this many times, because its handler also holds what it parses from it.
+/// A body that is read whole is charged this many times, because its handler also holds what it
+/// parses from it.
 const DOCUMENT_COPIES: usize = 3;
-/// If one frame has more pieces of data than this, they are joined. A list of tiny pieces is larger than their bytes.
+/// If one frame has more pieces of data than this, they are joined. A list of tiny pieces is larger
+/// than their bytes.
 const FRAME_PIECES_MAX: usize = 16;
 
 /// The stream that a body is read from.
 ///
-/// If it is dropped before its end, a task goes on reading for a while. A client that is still sending reads
-/// our answer only if we accept what it sends. Its connection also stays usable.
+/// If it is dropped before its end, a task goes on reading for a while. A client that is still
+/// sending reads our answer only if we accept what it sends. Its connection also stays usable.
 pub(crate) struct Source {
     bytes: Origin,
     /// Whether `100 Continue` was sent. None if the client does not wait for it.
@@ -64,12 +68,16 @@ enum Origin {
 
 impl Source {
     /// Makes a source from the body of a client's request.
-    pub(crate) fn client(body: impl Body<Data = Bytes> + Send + 'static, headers: &HeaderMap) -> Self {
-        let waits =
-            headers.get(EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-        // This includes empty bodies, for which hyper never sends `100 Continue`. If botocore gets an answer
-        // without it, it misreads the next answer on that connection and waits forever. So the connection
-        // must be closed.
+    pub(crate) fn client(
+        body: impl Body<Data = Bytes> + Send + 'static,
+        headers: &HeaderMap,
+    ) -> Self {
+        let waits = headers
+            .get(EXPECT)
+            .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+        // This includes empty bodies, for which hyper never sends `100 Continue`. If botocore gets
+        // an answer without it, it misreads the next answer on that connection and waits forever.
+        // So the connection must be closed.
         let invited = waits.then(Arc::default);
         let body = body.map_err(|_| S3Error::incomplete_body()).boxed_unsync();
         Self { bytes: Origin::Client(body), invited, received: Arc::default(), is_at_end: false }
@@ -81,7 +89,9 @@ impl Source {
     }
 
     /// Makes a source from a part of another body.
-    pub(crate) fn stream(bytes: impl Stream<Item = Result<Bytes, S3Error>> + Send + 'static) -> Self {
+    pub(crate) fn stream(
+        bytes: impl Stream<Item = Result<Bytes, S3Error>> + Send + 'static,
+    ) -> Self {
         Self {
             bytes: Origin::Stream(Box::pin(bytes)),
             invited: None,
@@ -90,8 +100,8 @@ impl Source {
         }
     }
 
-    /// Returns a flag that tells whether the client was asked to send its body, or None if the client does
-    /// not wait for that. If it was not asked, the connection cannot be used again.
+    /// Returns a flag that tells whether the client was asked to send its body, or None if the
+    /// client does not wait for that. If it was not asked, the connection cannot be used again.
     pub(crate) fn invitation(&self) -> Option<Arc<AtomicBool>> {
         self.invited.clone()
     }
@@ -110,7 +120,9 @@ impl Source {
         loop {
             let frame = match &mut self.bytes {
                 Origin::Client(body) => body.frame().await,
-                Origin::Stream(body) => body.next().await.map(|data| data.map(http_body::Frame::data)),
+                Origin::Stream(body) => {
+                    body.next().await.map(|data| data.map(http_body::Frame::data))
+                }
             };
             let Some(frame) = frame else {
                 self.is_at_end = true;
@@ -144,7 +156,8 @@ impl Source {
 impl Drop for Source {
     fn drop(&mut self) {
         let Origin::Client(body) = &mut self.bytes else { return };
-        let is_uninvited = self.invited.as_ref().is_some_and(|invited| !invited.load(Ordering::Acquire));
+        let is_uninvited =
+            self.invited.as_ref().is_some_and(|invited| !invited.load(Ordering::Acquire));
         if self.is_at_end || body.is_end_stream() || is_uninvited {
             return;
         }
@@ -183,7 +196,9 @@ impl RequestBody {
     pub(crate) fn open(context: &RequestContext, source: Source) -> Result<Self, S3Error> {
         let decoder = match &context.caller {
             Caller::User(user) => user.verified.chunk_decoder(context.headers())?,
-            Caller::Anonymous(payload) => auth::anonymous_chunk_decoder(payload, context.headers())?,
+            Caller::Anonymous(payload) => {
+                auth::anonymous_chunk_decoder(payload, context.headers())?
+            }
             Caller::LogDelivery(_) => None,
         };
         let length = match &decoder {
@@ -204,8 +219,8 @@ impl RequestBody {
         })
     }
 
-    /// Returns the number of bytes of data, if the head states it in Content-Length or, for a chunked body,
-    /// in `x-amz-decoded-content-length`.
+    /// Returns the number of bytes of data, if the head states it in Content-Length or, for a
+    /// chunked body, in `x-amz-decoded-content-length`.
     pub(crate) fn length(&self) -> Option<u64> {
         self.length
     }
@@ -261,8 +276,8 @@ impl RequestBody {
     }
 }
 
-/// Returns the SHA-256 that the signature states for a plain body. The code that reads the body must check
-/// it.
+/// Returns the SHA-256 that the signature states for a plain body. The code that reads the body
+/// must check it.
 pub(crate) fn signed_hash(payload: &Payload) -> Option<&PayloadHash> {
     match payload {
         Payload::Signed(hash) => Some(hash),
@@ -283,12 +298,13 @@ pub(crate) async fn refuse_body(context: &RequestContext, source: Source) -> Res
     if is_empty {
         return Ok(());
     }
-    let message = "The request included a body. Requests of this type must not include a non-empty body.";
+    let message =
+        "The request included a body. Requests of this type must not include a non-empty body.";
     Err(S3Error::invalid_request(message))
 }
 
-/// Reads a whole body of at most `limit` bytes, such as XML, and checks its digests. Its memory is reserved before the
-/// first byte is read, and stays reserved until the result is dropped.
+/// Reads a whole body of at most `limit` bytes, such as XML, and checks its digests. Its memory is
+/// reserved before the first byte is read, and stays reserved until the result is dropped.
 pub(crate) async fn read_whole(
     context: &RequestContext,
     source: Source,
@@ -297,8 +313,8 @@ pub(crate) async fn read_whole(
     read_claimed(context, source, limit, checksum::Claims::of(context.headers())?).await
 }
 
-/// Like [`read_whole`], but for a request whose `x-amz-checksum-*` headers describe the object that Complete
-/// makes, and not the body.
+/// Like [`read_whole`], but for a request whose `x-amz-checksum-*` headers describe the object that
+/// Complete makes, and not the body.
 pub(crate) async fn read_unclaimed(
     context: &RequestContext,
     source: Source,

@@ -1,5 +1,5 @@
-//! Reads the body of an object or part, computes its digests, stores it as blocks, and checks all claims
-//! about it.
+//! Reads the body of an object or part, computes its digests, stores it as blocks, and checks all
+//! claims about it.
 //!
 //! ```text
 //!   RequestBody ---> (Encryptor) ---> KeySink (blocks on datanodes)
@@ -42,18 +42,19 @@ use crate::body::request_body::{RequestBody, Source, signed_hash};
 use crate::protocol::checksum::{Claims, check_checksum};
 use crate::protocol::error::S3Error;
 
-/// Minimum size in bytes of a body whose quota is checked before it is read. For a smaller one the additional
-/// call to OM takes as long as sending the body, and the commit checks the quota anyway.
+/// Minimum size in bytes of a body whose quota is checked before it is read. For a smaller one the
+/// additional call to OM takes as long as sending the body, and the commit checks the quota anyway.
 const QUOTA_ASKED_BYTES: u64 = 1 << 20;
 /// Maximum size in bytes of a body that is digested and written in one step. Its MD5 takes 0.1 ms.
 const SMALL_BODY_BYTES: u64 = 64 << 10;
-/// Number of bytes of a body whose MD5 a thread computes at once. This is enough to make the cost of
-/// the hand-over small.
+/// Number of bytes of a body whose MD5 a thread computes at once. This is enough to make the cost
+/// of the hand-over small.
 const MD5_BATCH_BYTES: usize = 256 << 10;
 /// The size of a batch when memory is scarce.
 const SPARING_BATCH_BYTES: usize = CHUNK_BYTES;
-/// A piece of a body with fewer bytes than this is copied before it waits for its MD5. It is a slice that keeps a whole
-/// buffer of the connection in memory, and a client can fill the rest of that buffer with padding.
+/// A piece of a body with fewer bytes than this is copied before it waits for its MD5. It is a
+/// slice that keeps a whole buffer of the connection in memory, and a client can fill the rest of
+/// that buffer with padding.
 const KEPT_SLICE_BYTES_MIN: usize = 32 << 10;
 
 /// A body that was stored.
@@ -81,14 +82,20 @@ pub(crate) fn check_length(context: &RequestContext) -> Result<(), S3Error> {
         Some(Ok(length)) if length > body_limit(context) => {
             Err(S3Error::entity_too_large(length, PUT_BYTES_MAX))
         }
-        Some(Err(_)) => Err(S3Error::bad_request("InvalidRequest", "The Content-Length is not a number.")),
+        Some(Err(_)) => {
+            Err(S3Error::bad_request("InvalidRequest", "The Content-Length is not a number."))
+        }
         Some(Ok(_)) | None => Ok(()),
     }
 }
 
 /// Returns the maximum size of a body as it is sent. Chunk framing adds much less than a sixteenth.
 fn body_limit(context: &RequestContext) -> u64 {
-    if context.caller.payload().is_chunked() { PUT_BYTES_MAX + PUT_BYTES_MAX / 16 } else { PUT_BYTES_MAX }
+    if context.caller.payload().is_chunked() {
+        PUT_BYTES_MAX + PUT_BYTES_MAX / 16
+    } else {
+        PUT_BYTES_MAX
+    }
 }
 
 /// What a body takes the place of, if it exists.
@@ -99,8 +106,8 @@ pub(crate) enum Replaced<'a> {
     Part(WriteId, u32),
 }
 
-/// Refuses a long body that would exceed a quota before any of it is read. So a client that waits for
-/// `100 Continue` need not send it. The commit checks the quota again.
+/// Refuses a long body that would exceed a quota before any of it is read. So a client that waits
+/// for `100 Continue` need not send it. The commit checks the quota again.
 pub(crate) async fn check_quota(
     context: &RequestContext,
     replaced: Replaced<'_>,
@@ -121,8 +128,8 @@ pub(crate) async fn check_quota(
     context.with_bucket(ask).await
 }
 
-/// Stores the body, encrypted if there is a `data_key`. `wanted` is the checksum algorithm of its upload, for a
-/// request that names none.
+/// Stores the body, encrypted if there is a `data_key`. `wanted` is the checksum algorithm of its
+/// upload, for a request that names none.
 pub(crate) async fn store(
     context: &RequestContext,
     source: Source,
@@ -190,8 +197,8 @@ async fn store_small(
     Ok((blocks, values))
 }
 
-/// Reserves memory for a body that is streamed, and begins to store it. `beside` is the number of bytes that
-/// the caller needs in addition.
+/// Reserves memory for a body that is streamed, and begins to store it. `beside` is the number of
+/// bytes that the caller needs in addition.
 async fn begin(
     context: &RequestContext,
     length: Option<u64>,
@@ -203,7 +210,8 @@ async fn begin(
         Some(_) => (length.map(stored_bytes), beside + 2 * CHUNK_BYTES),
         None => (length, beside),
     };
-    // Beside what the writer has, two batches are in memory for MD5: one is being hashed, and one is waiting.
+    // Beside what the writer has, two batches are in memory for MD5: one is being hashed, and one
+    // is waiting.
     let ample = beside + 2 * MD5_BATCH_BYTES + body_memory(length);
     let least = beside + 2 * SPARING_BATCH_BYTES + BODY_MEMORY_MIN.min(body_memory(length));
     let memory = context.gateway.upload_memory.reserve(&context.payer(), ample, least).await?;
@@ -299,7 +307,8 @@ async fn stream(
     Ok((sink.finish().await?, values))
 }
 
-/// Stores bytes of another object. Computes new digests, because the copy has its own ETag and checksums.
+/// Stores bytes of another object. Computes new digests, because the copy has its own ETag and
+/// checksums.
 pub(crate) async fn store_copy(
     context: &RequestContext,
     mut bytes: Box<ObjectReader>,
@@ -308,8 +317,8 @@ pub(crate) async fn store_copy(
     replication: Replication,
     data_key: Option<&DataKey>,
 ) -> Result<StoredBody, S3Error> {
-    // Reserve memory for reading and writing together. Two requests that hold one reservation each could wait
-    // for each other.
+    // Reserve memory for reading and writing together. Two requests that hold one reservation each
+    // could wait for each other.
     let place = Place { replication, data_key };
     let (memory, mut sink) = begin(context, Some(length), READ_AHEAD_BYTES, place).await?;
     let plan = DigestPlan { sha256: false, algorithm };
@@ -320,12 +329,13 @@ pub(crate) async fn store_copy(
         md5.add(data.clone()).await?;
         sink.push(data).await?;
     }
-    let DigestValues { length: size, md5, checksums, .. } = digests.finish(plan, md5.finish().await?);
+    let DigestValues { length: size, md5, checksums, .. } =
+        digests.finish(plan, md5.finish().await?);
     Ok(StoredBody { blocks: sink.finish().await?, size, md5, checksums, algorithm })
 }
 
-/// Compares everything that the request claims about its body with the body, which must have been read to its
-/// end.
+/// Compares everything that the request claims about its body with the body, which must have been
+/// read to its end.
 fn check_claims(
     payload: &Payload,
     claims: &Claims,
@@ -339,8 +349,10 @@ fn check_claims(
         hash.check(sha256)?;
     }
     if let Some((algorithm, claimed)) = &claims.checksum {
-        let computed =
-            values.checksum(*algorithm).map(|checksum| checksum.value.as_slice()).unwrap_or_default();
+        let computed = values
+            .checksum(*algorithm)
+            .map(|checksum| checksum.value.as_slice())
+            .unwrap_or_default();
         check_checksum(*algorithm, claimed, computed, body.trailers())?;
     }
     Ok(())

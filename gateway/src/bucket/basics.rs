@@ -8,7 +8,9 @@ use http::StatusCode;
 use http::header::LOCATION;
 use serde_bytes::ByteBuf;
 use tokio::time::Instant;
-use wire::om::{Authority, ConfigKind, CreateBucket, DeleteBucket, NewBucketOptions, Rejection, UserId};
+use wire::om::{
+    Authority, ConfigKind, CreateBucket, DeleteBucket, NewBucketOptions, Rejection, UserId,
+};
 use wire::version_id::VersionIdKey;
 
 use crate::access::permission::Bucket;
@@ -23,8 +25,8 @@ use crate::protocol::error::{S3Error, clip};
 use crate::protocol::response::{self, Outcome};
 use crate::protocol::xml::{self, ELEMENTS_MAX, Element, XML_BYTES_MAX, XmlWriter};
 
-/// The region whose buckets have no LocationConstraint. Here, an owner may also create an existing bucket
-/// again.
+/// The region whose buckets have no LocationConstraint. Here, an owner may also create an existing
+/// bucket again.
 const CLASSIC_REGION: &str = "us-east-1";
 /// A region and its former name, which AWS still accepts and shows.
 const FORMER_NAME: (&str, &str) = ("eu-west-1", "EU");
@@ -75,8 +77,8 @@ pub(crate) async fn create_bucket(context: &Arc<RequestContext>, body: Source) -
         Ok(info) => context.gateway.buckets.learn(Arc::new(info), asked),
         Err(CallError::Rejected(Rejection::BucketExists { owner })) if owner == id => {
             if context.gateway.config.region != CLASSIC_REGION || !is_plain {
-                let message =
-                    "Your previous request to create the named bucket succeeded and you already own it.";
+                let message = "Your previous request to create the named bucket succeeded and \
+                               you already own it.";
                 return Err(S3Error::new("BucketAlreadyOwnedByYou", StatusCode::CONFLICT, message)
                     .with("BucketName", name_again.as_str()));
             }
@@ -94,7 +96,9 @@ fn wants_lock(context: &RequestContext) -> Result<bool, S3Error> {
     match context.header(HEADER).map(str::to_ascii_lowercase).as_deref() {
         None | Some("false") => Ok(false),
         Some("true") => Ok(true),
-        Some(other) => Err(S3Error::invalid_argument("The value must be true or false.", HEADER, other)),
+        Some(other) => {
+            Err(S3Error::invalid_argument("The value must be true or false.", HEADER, other))
+        }
     }
 }
 
@@ -135,19 +139,22 @@ fn tags_of_new(configuration: &Element) -> Result<Option<(ConfigKind, ByteBuf)>,
     Ok(document.map(|document| (TAGGING.name.clone(), document)))
 }
 
-/// Returns the documents with the ownership controls and the ACL that the request's headers ask for.
+/// Returns the documents with the ownership controls and the ACL that the request's headers ask
+/// for.
 async fn rules_of_new(
     context: &RequestContext,
     owner: &UserId,
 ) -> Result<Vec<(ConfigKind, ByteBuf)>, S3Error> {
     const HEADER: &str = "x-amz-object-ownership";
     let is_open = context.gateway.config.new_buckets_open;
-    let mut ownership = if is_open { Ownership::ObjectWriter } else { Ownership::BucketOwnerEnforced };
+    let mut ownership =
+        if is_open { Ownership::ObjectWriter } else { Ownership::BucketOwnerEnforced };
     let mut documents = Vec::new();
     if let Some(value) = context.headers().get(HEADER) {
         let name = value.to_str().unwrap_or("").trim();
         let message = || format!("Invalid x-amz-object-ownership header: {}", clip(name));
-        ownership = parse_ownership(name).ok_or_else(|| S3Error::invalid_argument(message(), HEADER, ""))?;
+        ownership = parse_ownership(name)
+            .ok_or_else(|| S3Error::invalid_argument(message(), HEADER, ""))?;
         documents.push((OWNERSHIP.clone(), ownership_controls::document(Some(ownership))));
     }
     let acl = context.acl_of_headers().await?.and_then(|acl| acl.of_bucket(owner));
@@ -165,16 +172,19 @@ async fn rules_of_new(
     Ok(documents)
 }
 
-/// Returns the LocationConstraint of a CreateBucketConfiguration, or the region's own if none is given.
+/// Returns the LocationConstraint of a CreateBucketConfiguration, or the region's own if none is
+/// given.
 ///
-/// All buckets are in the server's region, so other regions are refused. There is one exception: unless
-/// `strict_region` is set, a client may sign for another region. If it then names that region here too, it
-/// means this server.
+/// All buckets are in the server's region, so other regions are refused. There is one exception:
+/// unless `strict_region` is set, a client may sign for another region. If it then names that
+/// region here too, it means this server.
 fn location(context: &RequestContext, configuration: &Element) -> Result<String, S3Error> {
     let region = context.gateway.config.region.as_str();
     let default = || default_location(region).to_owned();
-    let Some(constraint) =
-        configuration.child_text("LocationConstraint").map(str::trim).filter(|text| !text.is_empty())
+    let Some(constraint) = configuration
+        .child_text("LocationConstraint")
+        .map(str::trim)
+        .filter(|text| !text.is_empty())
     else {
         return Ok(default());
     };
@@ -189,15 +199,16 @@ fn location(context: &RequestContext, configuration: &Element) -> Result<String,
         CLASSIC_REGION => S3Error::bad_request(
             "InvalidLocationConstraint",
             format!(
-                "The specified location-constraint is not valid: buckets of this server are in {region}."
+                "The specified location-constraint is not valid: buckets of this server are in \
+                 {region}."
             ),
         )
         .with("LocationConstraint", shown),
         _ => S3Error::bad_request(
             "IllegalLocationConstraintException",
             format!(
-                "The {shown} location constraint is incompatible for the region specific endpoint this request was sent to: \
-                 buckets of this server are in {region}."
+                "The {shown} location constraint is incompatible for the region specific \
+                 endpoint this request was sent to: buckets of this server are in {region}."
             ),
         ),
     })
@@ -228,7 +239,8 @@ pub(crate) async fn delete_bucket(context: &Arc<RequestContext>, _: Source) -> O
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-/// GetBucketLocation: answers the server's region, whatever the client asked for when it created the bucket.
+/// GetBucketLocation: answers the server's region, whatever the client asked for when it created
+/// the bucket.
 pub(crate) async fn get_bucket_location(context: &Arc<RequestContext>, _: Source) -> Outcome {
     let bucket = context.fresh_bucket().await?;
     let region = context.gateway.config.region.as_str();

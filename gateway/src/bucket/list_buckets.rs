@@ -22,13 +22,15 @@ pub(crate) async fn list_buckets(context: &Arc<RequestContext>, _: Source) -> Ou
     let maximum = match context.query.get_set("max-buckets") {
         None => BUCKETS_PER_OWNER_MAX,
         Some(text) => {
-            text.parse().ok().filter(|max| (1..=BUCKETS_PER_OWNER_MAX).contains(max)).ok_or_else(|| {
-                S3Error::invalid_argument(
-                    "max-buckets must be a number from 1 to 10000.",
-                    "max-buckets",
-                    text,
-                )
-            })?
+            text.parse().ok().filter(|max| (1..=BUCKETS_PER_OWNER_MAX).contains(max)).ok_or_else(
+                || {
+                    S3Error::invalid_argument(
+                        "max-buckets must be a number from 1 to 10000.",
+                        "max-buckets",
+                        text,
+                    )
+                },
+            )?
         }
     };
     let prefix = context.query.get("prefix").unwrap_or("").to_owned();

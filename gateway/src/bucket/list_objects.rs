@@ -18,7 +18,8 @@ use crate::protocol::listing::{Encoding, name_parameter, place_after};
 use crate::protocol::response::{self, Outcome};
 use crate::protocol::xml::XmlWriter;
 
-/// Approximate size of an entry in the answer in bytes. The buffer is allocated for all entries at once.
+/// Approximate size of an entry in the answer in bytes. The buffer is allocated for all entries at
+/// once.
 pub(super) const ENTRY_BYTES: usize = 320;
 
 /// The parameters that all three operations share.
@@ -91,7 +92,11 @@ async fn page(
         .await
 }
 
-async fn owners_of(context: &RequestContext, page: &KeyPage, bucket: Bucket) -> Result<Owners, CallError> {
+async fn owners_of(
+    context: &RequestContext,
+    page: &KeyPage,
+    bucket: Bucket,
+) -> Result<Owners, CallError> {
     let owners = page.items.iter().filter_map(|item| match item {
         ListItem::Key(_, head) => Some(&head.owner),
         ListItem::Prefix(_) => None,
@@ -122,7 +127,12 @@ pub(super) fn write_head(xml: &mut XmlWriter, head: &KeyHead) {
     xml.number("Size", head.size);
 }
 
-fn write_contents(xml: &mut XmlWriter, page: &KeyPage, encoding: Encoding, owners: Option<&Owners>) {
+fn write_contents(
+    xml: &mut XmlWriter,
+    page: &KeyPage,
+    encoding: Encoding,
+    owners: Option<&Owners>,
+) {
     for item in &page.items {
         let ListItem::Key(key, head) = item else { continue };
         xml.open("Contents");
@@ -145,7 +155,11 @@ fn document(root: &str, page: &KeyPage) -> XmlWriter {
 /// ListObjects, version 1.
 pub(crate) async fn list_objects(context: &Arc<RequestContext>, _: Source) -> Outcome {
     if let Some(other) = context.query.get_set("list-type").filter(|version| *version != "1") {
-        return Err(S3Error::invalid_argument("Invalid List Type specified in request", "list-type", other));
+        return Err(S3Error::invalid_argument(
+            "Invalid List Type specified in request",
+            "list-type",
+            other,
+        ));
     }
     let parameters = Parameters::of(context)?;
     let _memory = context.reserve_listing(parameters.max).await?;
@@ -172,7 +186,8 @@ pub(crate) async fn list_objects_v2(context: &Arc<RequestContext>, _: Source) ->
     let _memory = context.reserve_listing(parameters.max).await?;
     let token = context.query.get("continuation-token");
     let start_after = name_parameter(&context.query, "start-after")?;
-    // The token names the end of the last page, so it takes precedence over the start of the first one.
+    // The token names the end of the last page, so it takes precedence over the start of the first
+    // one.
     let after = match token {
         Some(token) if !token.is_empty() => read_token(token)?,
         _ => start_after.clone(),

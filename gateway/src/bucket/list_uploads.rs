@@ -23,13 +23,12 @@ pub(crate) async fn list_multipart_uploads(context: &Arc<RequestContext>, _: Sou
     let _memory = context.reserve_listing(max).await?;
     // Like S3, ignore an upload marker without a key marker.
     let upload_marker = query.get_set("upload-id-marker").filter(|_| !key_marker.is_empty());
-    let upload_after =
-        match upload_marker {
-            None => None,
-            Some(text) => Some(text.parse().map_err(|_| {
-                S3Error::invalid_argument("Invalid uploadId marker", "upload-id-marker", text)
-            })?),
-        };
+    let upload_after = match upload_marker {
+        None => None,
+        Some(text) => Some(text.parse().map_err(|_| {
+            S3Error::invalid_argument("Invalid uploadId marker", "upload-id-marker", text)
+        })?),
+    };
     let page = if max == 0 {
         context.fresh_bucket().await?;
         UploadPage { items: Vec::new(), is_truncated: false }
@@ -91,7 +90,8 @@ pub(crate) async fn list_multipart_uploads(context: &Arc<RequestContext>, _: Sou
 /// Returns the key and upload id at the end of a page. AWS sends them on the last page too.
 fn next_markers(page: &UploadPage) -> (&str, String) {
     match page.items.last() {
-        // AWS sends no markers here, so its clients get the same page again. We name the prefix instead.
+        // AWS sends no markers here, so its clients get the same page again. We name the prefix
+        // instead.
         Some(UploadItem::Prefix(prefix)) if page.is_truncated => return (prefix, String::new()),
         _ => {}
     }

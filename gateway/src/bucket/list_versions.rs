@@ -1,6 +1,7 @@
 //! ListObjectVersions.
 //!
-//! Invariant: as in `list_objects`, a page that is continued at the markers it names leaves nothing out.
+//! Invariant: as in `list_objects`, a page that is continued at the markers it names leaves nothing
+//! out.
 
 use std::sync::Arc;
 
@@ -17,7 +18,8 @@ use crate::protocol::listing::{name_parameter, place_after};
 use crate::protocol::response::{self, Outcome};
 use crate::protocol::xml::XmlWriter;
 
-/// Lists all versions of all keys. In a bucket that was never versioned, each key has the version `null`.
+/// Lists all versions of all keys. In a bucket that was never versioned, each key has the version
+/// `null`.
 pub(crate) async fn list_object_versions(context: &Arc<RequestContext>, _: Source) -> Outcome {
     let parameters = Parameters::of(context)?;
     let _memory = context.reserve_listing(parameters.max).await?;

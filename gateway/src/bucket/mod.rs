@@ -1,4 +1,5 @@
-//! Operations on buckets: creating and deleting them, listing their contents, and their configuration.
+//! Operations on buckets: creating and deleting them, listing their contents, and their
+//! configuration.
 //!
 //! Not here: operations on objects (`object`).
 

@@ -1,10 +1,12 @@
-//! Turns a stored body into a visible key. This is the last step of PutObject and of a copy that moves bytes.
+//! Turns a stored body into a visible key. This is the last step of PutObject and of a copy that
+//! moves bytes.
 //!
 //! Invariants:
 //! * The commit runs in its own task, so a client that disconnects cannot interrupt it.
 //! * The blocks of a body that was not committed are released.
 //!
-//! Not here: storing the body (see `body`), parts of uploads (see `parts`), the decision itself (meta).
+//! Not here: storing the body (see `body`), parts of uploads (see `parts`), the decision itself
+//! (meta).
 
 use std::sync::Arc;
 
@@ -13,7 +15,8 @@ use wire::block::Replication;
 use wire::checksum::{Checksum, ChecksumKind, Etag};
 use wire::clock::UnixMs;
 use wire::om::{
-    BucketInfo, CommitKey, Encryption, KeyAttributes, KeyCommitted, KeySettings, StorageClass, VersionName,
+    BucketInfo, CommitKey, Encryption, KeyAttributes, KeyCommitted, KeySettings, StorageClass,
+    VersionName,
 };
 
 use crate::access::acl::NewAccess;
@@ -42,7 +45,8 @@ pub(crate) struct NewKey {
 pub(crate) struct Committed {
     pub(crate) etag: Etag,
     pub(crate) modified_ms: UnixMs,
-    /// Its version id, or `null` while versioning is suspended. None if the bucket was never versioned.
+    /// Its version id, or `null` while versioning is suspended. None if the bucket was never
+    /// versioned.
     pub(crate) version_id: Option<String>,
     /// The checksum to show in the answer.
     pub(crate) checksum: Option<Checksum>,
@@ -98,8 +102,8 @@ pub(crate) async fn commit_object(
             let version_id = new_version_id(&bucket.info, &committed);
             Ok::<_, Interrupted>((committed, version_id, bucket.info))
         };
-        // On an error the blocks are dropped, which releases them. If OM committed them after all, they are
-        // no longer on loan, so the release changes nothing.
+        // On an error the blocks are dropped, which releases them. If OM committed them after all,
+        // they are no longer on loan, so the release changes nothing.
         let (committed, version_id, bucket) = context.with_bucket(work).await?;
         context.witness(committed.version.index);
         wire::failpoint::hit("gateway_after_commit_key");

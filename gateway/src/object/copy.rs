@@ -1,8 +1,9 @@
 //! CopyObject: shares the source's blocks if it can, and copies their bytes otherwise.
 //!
-//! Blocks are shared if the copy has the same replication type, its checksum can be derived without reading
-//! the bytes, and its block list fits into one command. Either both objects are encrypted, and the copy then has the
-//! same data key, or none is. If an object is copied onto itself, sharing changes only the metadata.
+//! Blocks are shared if the copy has the same replication type, its checksum can be derived without
+//! reading the bytes, and its block list fits into one command. Either both objects are encrypted,
+//! and the copy then has the same data key, or none is. If an object is copied onto itself, sharing
+//! changes only the metadata.
 //!
 //! Invariant: the copied version is the one whose conditions were checked.
 //!
@@ -17,8 +18,8 @@ use wire::block::Replication;
 use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
 use wire::limits::PUT_BYTES_MAX;
 use wire::om::{
-    BucketRef, CopyKey, CopyOptions, DataKey, Encryption, KeyAttributes, KeyFound, KeyInfo, KeySettings,
-    LookupKey, Rejection, Retention, StorageClass, VersionName,
+    BucketRef, CopyKey, CopyOptions, DataKey, Encryption, KeyAttributes, KeyFound, KeyInfo,
+    KeySettings, LookupKey, Rejection, Retention, StorageClass, VersionName,
 };
 
 use crate::access::permission::{Bucket, Interrupted, Subject};
@@ -67,7 +68,8 @@ pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: Source) -> 
         let size = found.info.head.size;
         let too_large = || {
             S3Error::invalid_request(format!(
-                "The specified copy source is larger than the maximum allowable size for a copy source: {PUT_BYTES_MAX}"
+                "The specified copy source is larger than the maximum allowable size for a copy \
+                 source: {PUT_BYTES_MAX}"
             ))
         };
         // An older version can be brought back at any size, because that copies no bytes.
@@ -75,9 +77,13 @@ pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: Source) -> 
             return Err(too_large());
         }
         let shared = match wanted.checksum(&found.info) {
-            CopiedChecksum::OfBytes => Err(Interrupted::from(CallError::Rejected(Rejection::CannotShare))),
+            CopiedChecksum::OfBytes => {
+                Err(Interrupted::from(CallError::Rejected(Rejection::CannotShare)))
+            }
             CopiedChecksum::Same => share(context, &source, &found.info, &wanted, None).await,
-            CopiedChecksum::New(new) => share(context, &source, &found.info, &wanted, Some(new)).await,
+            CopiedChecksum::New(new) => {
+                share(context, &source, &found.info, &wanted, Some(new)).await
+            }
         };
         let copied = match shared {
             Ok(copied) => copied,
@@ -107,7 +113,8 @@ pub(crate) async fn copy_object(context: &Arc<RequestContext>, body: Source) -> 
     Err(S3Error::conflict())
 }
 
-/// Checks whether the caller may read the source's tags if they are copied, and tells the authorizer what the copy gets.
+/// Checks whether the caller may read the source's tags if they are copied, and tells the
+/// authorizer what the copy gets.
 fn permit_tags(
     context: &RequestContext,
     source: &CopySource,
@@ -151,9 +158,12 @@ impl CopySource {
     fn refusal(&self, bucket: &Bucket, error: CallError) -> Interrupted {
         let (key, id) = (self.key.as_str(), self.version.as_deref());
         let refusal = match error {
-            CallError::Rejected(Rejection::IsDeleteMarker(_)) if id.is_some() => S3Error::invalid_request(
-                "The source of a copy request may not specifically refer to a delete marker by version id.",
-            ),
+            CallError::Rejected(Rejection::IsDeleteMarker(_)) if id.is_some() => {
+                S3Error::invalid_request(
+                    "The source of a copy request may not specifically refer to a delete marker \
+                     by version id.",
+                )
+            }
             CallError::Rejected(Rejection::IsDeleteMarker(_) | Rejection::NoSuchKey) => {
                 S3Error::no_such_key(key)
             }
@@ -169,7 +179,8 @@ impl CopySource {
     }
 }
 
-/// Looks up the version to copy, with its bucket. Fails if the caller may not read it or its conditions do not hold.
+/// Looks up the version to copy, with its bucket. Fails if the caller may not read it or its
+/// conditions do not hold.
 pub(crate) async fn read_source(
     context: &RequestContext,
     source: &CopySource,
@@ -178,8 +189,12 @@ pub(crate) async fn read_source(
     let session = &context.gateway.session;
     let look_up = |bucket: Bucket| async move {
         let version = version_name(source.version.as_deref(), &bucket.info.settings)?;
-        let request =
-            LookupKey { bucket: bucket.reference.clone(), key: source.key.clone(), layout_from, version };
+        let request = LookupKey {
+            bucket: bucket.reference.clone(),
+            key: source.key.clone(),
+            layout_from,
+            version,
+        };
         match session.call(request).await {
             Ok(found) => {
                 context.permit_found(source.subject(), &bucket, &found.info)?;
@@ -195,7 +210,9 @@ pub(crate) async fn read_source(
     context.found(|log| log.size = Some(head.size));
     match COPY_SOURCE.decide(context.headers(), head.etag, head.modified_ms, context.received_ms) {
         Verdict::Holds => Ok((bucket, found)),
-        Verdict::NotModified | Verdict::Failed => Err(S3Error::precondition_failed("x-amz-copy-source-If")),
+        Verdict::NotModified | Verdict::Failed => {
+            Err(S3Error::precondition_failed("x-amz-copy-source-If"))
+        }
     }
 }
 
@@ -248,7 +265,8 @@ impl Wanted {
         let tags = arguments.replaces_tags.then(|| arguments.settings.tags.clone());
         let KeySettings { retention, legal_hold, .. } = arguments.settings;
         let storage_class = arguments.storage_class.unwrap_or_default();
-        let algorithm = context.header("x-amz-checksum-algorithm").map(parse_algorithm).transpose()?;
+        let algorithm =
+            context.header("x-amz-checksum-algorithm").map(parse_algorithm).transpose()?;
         Ok(Self {
             attributes,
             redirect,
@@ -269,9 +287,15 @@ impl Wanted {
         })
     }
 
-    /// Refuses a copy onto itself that changes nothing, as S3 does. A copy of a named version may bring it back.
-    fn check_self_copy(&mut self, context: &RequestContext, source: &CopySource) -> Result<(), S3Error> {
-        self.is_in_place = context.bucket_name()? == &source.bucket && context.key()? == &source.key;
+    /// Refuses a copy onto itself that changes nothing, as S3 does. A copy of a named version may
+    /// bring it back.
+    fn check_self_copy(
+        &mut self,
+        context: &RequestContext,
+        source: &CopySource,
+    ) -> Result<(), S3Error> {
+        self.is_in_place =
+            context.bucket_name()? == &source.bucket && context.key()? == &source.key;
         let changes = self.attributes.is_some()
             || self.redirect.is_some()
             || self.names_storage_class
@@ -282,7 +306,9 @@ impl Wanted {
             || source.version.is_some();
         if self.is_in_place && !changes {
             return Err(S3Error::invalid_request(
-                "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata, storage class, website redirect location or encryption attributes.",
+                "This copy request is illegal because it is trying to copy an object to itself \
+                 without changing the object's metadata, storage class, website redirect \
+                 location or encryption attributes.",
             ));
         }
         Ok(())
@@ -302,15 +328,18 @@ impl Wanted {
         self.is_in_place && source.version.is_some()
     }
 
-    /// Returns how the copy is to be encrypted. As on AWS, that of an encrypted object is always encrypted.
+    /// Returns how the copy is to be encrypted. As on AWS, that of an encrypted object is always
+    /// encrypted.
     fn encryption_of_copy(&self, source: &KeyInfo) -> Option<Wish> {
-        self.encryption.clone().or_else(|| source.attributes.encryption.as_ref().map(|_| Wish::Cluster))
+        self.encryption
+            .clone()
+            .or_else(|| source.attributes.encryption.as_ref().map(|_| Wish::Cluster))
     }
 
-    /// Decides where the checksum of the copy comes from. It covers all bytes and uses the algorithm that the
-    /// request names, or else the source's. The checksums of the source's parts are combined if the algorithm
-    /// allows it. An object that is copied onto itself keeps its checksum unless the request names an
-    /// algorithm.
+    /// Decides where the checksum of the copy comes from. It covers all bytes and uses the
+    /// algorithm that the request names, or else the source's. The checksums of the source's parts
+    /// are combined if the algorithm allows it. An object that is copied onto itself keeps its
+    /// checksum unless the request names an algorithm.
     fn checksum(&self, info: &KeyInfo) -> CopiedChecksum {
         let source = info.head.checksum;
         let wanted = match (self.algorithm, source) {
@@ -321,9 +350,11 @@ impl Wanted {
         if source == Some((wanted, ChecksumKind::FullObject)) {
             return CopiedChecksum::Same;
         }
-        let is_kept = |kept: &&Checksum| kept.algorithm == wanted && kept.kind == ChecksumKind::FullObject;
+        let is_kept =
+            |kept: &&Checksum| kept.algorithm == wanted && kept.kind == ChecksumKind::FullObject;
         let kept = info.checksums.iter().find(is_kept).cloned();
-        kept.or_else(|| whole_checksum(info, wanted)).map_or(CopiedChecksum::OfBytes, CopiedChecksum::New)
+        kept.or_else(|| whole_checksum(info, wanted))
+            .map_or(CopiedChecksum::OfBytes, CopiedChecksum::New)
     }
 }
 
@@ -349,7 +380,9 @@ async fn shared_encryption(
         return Ok(info.attributes.encryption.clone());
     }
     match (open_source(context, info).await?, wanted.encryption_of_copy(info)) {
-        (Some(data_key), Some(wish)) => Ok(Some(encryption::seal(context, &wish, &data_key).await?)),
+        (Some(data_key), Some(wish)) => {
+            Ok(Some(encryption::seal(context, &wish, &data_key).await?))
+        }
         (None, None) => Ok(None),
         _ => Err(CallError::Rejected(Rejection::CannotShare).into()),
     }
@@ -420,10 +453,18 @@ async fn share(
     .await??;
     context.witness(committed.version.index);
     let checksum = checksum.or_else(|| shown_checksum(info).cloned());
-    let (tags, modified_ms) = (wanted.tags.as_ref().unwrap_or(&info.settings.tags), committed.modified_ms);
+    let (tags, modified_ms) =
+        (wanted.tags.as_ref().unwrap_or(&info.settings.tags), committed.modified_ms);
     let (key, size) = (context.key()?, info.head.size);
     let expiration = of_object(&context.gateway, &bucket, key, size, tags, modified_ms).await;
-    Ok(Committed { etag: info.head.etag, modified_ms, version_id, checksum, expiration, encryption })
+    Ok(Committed {
+        etag: info.head.etag,
+        modified_ms,
+        version_id,
+        checksum,
+        expiration,
+        encryption,
+    })
 }
 
 /// Copies the bytes into a new object, which gets its own ETag.
@@ -442,7 +483,8 @@ async fn copy_bytes(
     let source_key = open_source(context, &info).await?;
     let stream = ObjectReader::open(context, source_bucket, found, 0..size, source_key.as_ref());
     let body =
-        store::store_copy(context, stream, size, algorithm, wanted.replication, data_key.as_ref()).await?;
+        store::store_copy(context, stream, size, algorithm, wanted.replication, data_key.as_ref())
+            .await?;
     let attributes = wanted.changed_attributes(&info).unwrap_or(info.attributes);
     let new = NewKey {
         storage_class: wanted.storage_class,

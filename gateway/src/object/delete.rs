@@ -1,7 +1,7 @@
 //! DeleteObject and DeleteObjects.
 //!
-//! A bucket without versioning has one version of each key, with the id `null`. Deleting that version deletes
-//! the key.
+//! A bucket without versioning has one version of each key, with the id `null`. Deleting that
+//! version deletes the key.
 //!
 //! Not here: freeing the space of deleted keys (meta).
 
@@ -12,8 +12,8 @@ use http::{HeaderValue, StatusCode};
 use wire::limits::DELETE_KEYS_MAX;
 use wire::names::KeyName;
 use wire::om::{
-    DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys, DeletedVersion, KeysDeleted, Rejection,
-    WriteCondition,
+    DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys, DeletedVersion, KeysDeleted,
+    Rejection, WriteCondition,
 };
 
 use crate::access::documents::LOGGING;
@@ -26,7 +26,9 @@ use crate::protocol::conditions::{NEVER, if_match};
 use crate::protocol::error::S3Error;
 use crate::protocol::ids::{check_version_id, version_id, version_name};
 use crate::protocol::response::{self, Outcome};
-use crate::protocol::xml::{self, DELETE_XML_BYTES_MAX, ELEMENTS_PER_ENTRY_MAX, Element, XmlWriter};
+use crate::protocol::xml::{
+    self, DELETE_XML_BYTES_MAX, ELEMENTS_PER_ENTRY_MAX, Element, XmlWriter,
+};
 
 /// DeleteObject: deletes a key, or a version of it for good. Succeeds also if there is none.
 pub(crate) async fn delete_object(context: &Arc<RequestContext>, _: Source) -> Outcome {
@@ -37,7 +39,8 @@ pub(crate) async fn delete_object(context: &Arc<RequestContext>, _: Source) -> O
             async move {
                 let name = version::named(work, &bucket)?;
                 let bypasses_governance = work.arguments.bypasses_governance;
-                let version = name.map(|name| DeletedVersion { name, bypasses_governance, judged_ms: None });
+                let version =
+                    name.map(|name| DeletedVersion { name, bypasses_governance, judged_ms: None });
                 let judged = bucket.judged.filter(|_| name.is_none());
                 let keys = vec![(key.clone(), unchanged(&work.arguments.condition, judged))];
                 let deleted = delete(work, &bucket, keys, vec![version]).await?;
@@ -69,7 +72,9 @@ pub(crate) async fn delete_object(context: &Arc<RequestContext>, _: Source) -> O
 fn unchanged(condition: &WriteCondition, judged: Option<JudgedObject>) -> WriteCondition {
     match judged {
         None => condition.clone(),
-        Some(object) if condition.decide(object.etag).is_ok() => WriteCondition::IfUnchanged(object.version),
+        Some(object) if condition.decide(object.etag).is_ok() => {
+            WriteCondition::IfUnchanged(object.version)
+        }
         // The condition could hold for a newer object, which was not judged.
         Some(_) => NEVER,
     }
@@ -102,7 +107,8 @@ struct Wanted {
     work: Result<(KeyName, WriteCondition), S3Error>,
 }
 
-/// What became of an object: the id of the delete marker that was added or deleted, if any, or an error.
+/// What became of an object: the id of the delete marker that was added or deleted, if any, or an
+/// error.
 type Deleted = Result<Option<String>, S3Error>;
 
 /// DeleteObjects: deletes up to a thousand keys. Each succeeds or fails on its own.
@@ -112,11 +118,12 @@ pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) 
             "Missing required header for this request: Content-MD5 OR x-amz-checksum-*",
         ));
     }
-    // Permission is checked for each key later. Only policies and ACLs make a difference between keys. Without them, a
-    // check with any name tells whether the body is worth reading.
+    // Permission is checked for each key later. Only policies and ACLs make a difference between
+    // keys. Without them, a check with any name tells whether the body is worth reading.
     let bucket = context.bucket().await?;
     if bucket.rules.policy.is_none() && !bucket.rules.has_acls() {
-        let (_, verdicts) = context.permit_keys(bucket, &[("any", None, &WriteCondition::None)]).await?;
+        let (_, verdicts) =
+            context.permit_keys(bucket, &[("any", None, &WriteCondition::None)]).await?;
         verdicts.into_iter().collect::<Result<Vec<_>, S3Error>>()?;
     }
     let body = read_whole(context, body, DELETE_XML_BYTES_MAX).await?;
@@ -186,8 +193,10 @@ pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) 
     });
     let mut answer = response::xml(xml);
     // Operators can ask why the first of them was refused.
-    let refused =
-        outcomes.into_iter().filter_map(Result::err).find(|refusal| refusal.status == StatusCode::FORBIDDEN);
+    let refused = outcomes
+        .into_iter()
+        .filter_map(Result::err)
+        .find(|refusal| refusal.status == StatusCode::FORBIDDEN);
     if let Some(refusal) = refused {
         answer.extensions_mut().insert(refusal.refusing(context.caller.identity()).take_denial());
     }
@@ -201,12 +210,17 @@ fn keys_per_command(bucket: &Bucket) -> usize {
     }
 }
 
-/// Deletes those of the objects that the caller may delete, with one command. Returns the outcomes in the same
-/// order. If the command fails as a whole, each of its objects fails, so that the client still learns which
-/// others are gone.
-async fn delete_chunk(context: &Arc<RequestContext>, chunk: &[Wanted]) -> Result<Vec<Deleted>, S3Error> {
-    let mut outcomes: Vec<Deleted> =
-        chunk.iter().map(|wanted| wanted.work.as_ref().map(|_| None).map_err(Clone::clone)).collect();
+/// Deletes those of the objects that the caller may delete, with one command. Returns the outcomes
+/// in the same order. If the command fails as a whole, each of its objects fails, so that the
+/// client still learns which others are gone.
+async fn delete_chunk(
+    context: &Arc<RequestContext>,
+    chunk: &[Wanted],
+) -> Result<Vec<Deleted>, S3Error> {
+    let mut outcomes: Vec<Deleted> = chunk
+        .iter()
+        .map(|wanted| wanted.work.as_ref().map(|_| None).map_err(Clone::clone))
+        .collect();
     let sound: Vec<usize> = (0..chunk.len()).filter(|&place| outcomes[place].is_ok()).collect();
     let objects: Vec<_> = chunk
         .iter()
@@ -220,7 +234,9 @@ async fn delete_chunk(context: &Arc<RequestContext>, chunk: &[Wanted]) -> Result
     })
     .await;
     match done {
-        Ok(done) => sound.into_iter().zip(done).for_each(|(place, outcome)| outcomes[place] = outcome),
+        Ok(done) => {
+            sound.into_iter().zip(done).for_each(|(place, outcome)| outcomes[place] = outcome)
+        }
         Err(refusal) if refusal.code == "NoSuchBucket" => return Err(refusal),
         Err(refusal) => sound.into_iter().for_each(|place| outcomes[place] = Err(refusal.clone())),
     }
@@ -245,11 +261,16 @@ async fn delete_permitted(
     let mut outcomes: Vec<Deleted> = Vec::with_capacity(objects.len());
     let (mut keys, mut versions) = (Vec::new(), Vec::new());
     for (((key, condition), version), verdict) in objects.iter().zip(verdicts) {
-        let named =
-            verdict.and_then(|judged| Ok((version_name(version.as_deref(), &bucket.info.settings)?, judged)));
+        let named = verdict.and_then(|judged| {
+            Ok((version_name(version.as_deref(), &bucket.info.settings)?, judged))
+        });
         outcomes.push(named.map(|(name, judged)| {
             keys.push((key.clone(), unchanged(condition, judged.filter(|_| name.is_none()))));
-            versions.push(name.map(|name| DeletedVersion { name, bypasses_governance, judged_ms: None }));
+            versions.push(name.map(|name| DeletedVersion {
+                name,
+                bypasses_governance,
+                judged_ms: None,
+            }));
             None
         }));
     }
@@ -270,7 +291,8 @@ async fn delete_permitted(
         };
         // For an object in a list AWS answers this, and not that the id is invalid.
         if check_version_id(version.as_deref(), &bucket.info.settings, "VersionId").is_err() {
-            *outcome = Err(S3Error::no_such_version(key.as_str(), version.as_deref().unwrap_or("")));
+            *outcome =
+                Err(S3Error::no_such_version(key.as_str(), version.as_deref().unwrap_or("")));
         }
     }
     Ok(outcomes)
@@ -287,9 +309,12 @@ fn wanted(element: &Element) -> Result<Wanted, S3Error> {
         None => WriteCondition::None,
         Some(etag) => if_match(etag),
     };
-    let unbuilt = ["LastModifiedTime", "Size"].into_iter().find(|name| element.child(name).is_some());
+    let unbuilt =
+        ["LastModifiedTime", "Size"].into_iter().find(|name| element.child(name).is_some());
     let work = match unbuilt {
-        Some(name) => Err(S3Error::not_implemented(&format!("the condition {name} of DeleteObjects"))),
+        Some(name) => {
+            Err(S3Error::not_implemented(&format!("the condition {name} of DeleteObjects")))
+        }
         None => KeyName::new(&key).map(|key| (key, condition)).map_err(S3Error::from),
     };
     Ok(Wanted { key, version, work })

@@ -2,11 +2,12 @@
 //!
 //! A download is in one of two modes, and changes between them as its client's speed does:
 //!
-//! * A fast download has a grant of memory. It passes on whole runs without a copy, and the datanode reads ahead if
-//!   the grant is ample.
-//! * A slow download, or one for which no memory is left, waits for a turn, reads one piece, and passes on small copies
-//!   of it while the socket takes them. Then it drops the rest of the piece and gives up the turn. So it holds one small
-//!   frame while it waits for the client, and nothing in the datanode.
+//! * A fast download has a grant of memory. It passes on whole runs without a copy, and the
+//!   datanode reads ahead if the grant is ample.
+//! * A slow download, or one for which no memory is left, waits for a turn, reads one piece, and
+//!   passes on small copies of it while the socket takes them. Then it drops the rest of the piece
+//!   and gives up the turn. So it holds one small frame while it waits for the client, and nothing
+//!   in the datanode.
 //!
 //! Invariants:
 //! * No download waits for another one's client, because a turn ends soon whatever the client does.
@@ -35,7 +36,8 @@ use crate::body::object_reader::ObjectReader;
 use crate::protocol::error::S3Error;
 use crate::protocol::response::ResponseBody;
 
-/// A client is fast if it takes this many bytes within [`FAST_TIME`]. The buffers of a new socket hold less.
+/// A client is fast if it takes this many bytes within [`FAST_TIME`]. The buffers of a new socket
+/// hold less.
 const FAST_BYTES: usize = 512 << 10;
 const FAST_TIME: Duration = Duration::from_secs(1);
 /// A slow download gives up its turn if the socket has not taken a frame after this long.
@@ -45,8 +47,8 @@ const UNCHARGED_BLOCKS: usize = 8;
 /// Approximate size in bytes of such an entry, with its token and three replicas.
 const BLOCK_ENTRY_BYTES: usize = 512;
 
-/// Returns the body for the range `bytes` of an object of `size` bytes. Waits for the first of them, so that an early
-/// failure can still be answered as an error.
+/// Returns the body for the range `bytes` of an object of `size` bytes. Waits for the first of
+/// them, so that an early failure can still be answered as an error.
 pub(super) async fn open(
     context: &RequestContext,
     reader: Box<ObjectReader>,
@@ -74,10 +76,15 @@ pub(super) async fn open(
     let first = download.read().await.map_err(CallError::Failed)?;
     if download.left.is_empty() && first.len() <= UNCHARGED_BYTES {
         // A short range would keep the chunks around it in memory.
-        return Ok(ResponseBody::Whole(if length < size { Bytes::copy_from_slice(&first) } else { first }));
+        return Ok(ResponseBody::Whole(if length < size {
+            Bytes::copy_from_slice(&first)
+        } else {
+            first
+        }));
     }
 
-    // The body is not polled while the client delays the head of the answer, so no turn may be held until then.
+    // The body is not polled while the client delays the head of the answer, so no turn may be held
+    // until then.
     download.end_turn();
     let first = download.track(first);
     if download.left.is_empty() {
@@ -152,7 +159,8 @@ impl Download {
     fn speed_up(&mut self) {
         // Datanodes read whole chunks.
         let wanted = (self.left.end - self.left.start + 2 * CHUNK_BYTES as u64).min(self.size);
-        let [ample, least] = [READ_AHEAD_BYTES, PIECES_BYTES].map(|most| wanted.min(most as u64) as usize);
+        let [ample, least] =
+            [READ_AHEAD_BYTES, PIECES_BYTES].map(|most| wanted.min(most as u64) as usize);
         if let Some(memory) = self.gateway.download_memory.try_reserve(&self.payer, ample, least) {
             self.end_turn();
             self.reader.stored.set_read_ahead(memory.is_ample);
@@ -186,9 +194,12 @@ impl Download {
             None => {
                 let turn = match self.memory {
                     Some(_) => None,
-                    None => Some(self.gateway.slow_reads.wait_for(&self.payer.ungrouped(), 1, 1).await),
+                    None => {
+                        Some(self.gateway.slow_reads.wait_for(&self.payer.ungrouped(), 1, 1).await)
+                    }
                 };
-                let too_short = || Failure::new(Status::Internal, "fewer bytes than the object has");
+                let too_short =
+                    || Failure::new(Status::Internal, "fewer bytes than the object has");
                 let data = self.reader.next().await?.ok_or_else(too_short)?;
                 let Some(turn) = turn else {
                     self.left.start += data.len() as u64;
@@ -231,7 +242,8 @@ struct Speed {
 }
 
 impl Speed {
-    /// Adds a frame. Returns whether the client is fast, or None if this measurement is not complete yet.
+    /// Adds a frame. Returns whether the client is fast, or None if this measurement is not
+    /// complete yet.
     fn is_fast(&mut self, bytes: usize, took: Duration) -> Option<bool> {
         self.bytes += bytes;
         self.took += took;

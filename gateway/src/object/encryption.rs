@@ -1,4 +1,5 @@
-//! Finds the data keys of objects: makes one for each new object or upload, and opens that of a stored one.
+//! Finds the data keys of objects: makes one for each new object or upload, and opens that of a
+//! stored one.
 //!
 //! Not here: headers (`protocol::encryption`), encryption itself (`body::encryption`).
 
@@ -18,7 +19,10 @@ use crate::protocol::error::S3Error;
 use crate::protocol::xml::{self, ELEMENTS_MAX};
 
 /// Returns how a new object is to be encrypted: as the request says, or else as its bucket does.
-pub(crate) async fn wish(context: &RequestContext, bucket: &Bucket) -> Result<Option<Wish>, S3Error> {
+pub(crate) async fn wish(
+    context: &RequestContext,
+    bucket: &Bucket,
+) -> Result<Option<Wish>, S3Error> {
     if let Some(wish) = context.arguments.encryption.clone() {
         if let Wish::Customer(_) = wish {
             check_connection(context)?;
@@ -28,13 +32,17 @@ pub(crate) async fn wish(context: &RequestContext, bucket: &Bucket) -> Result<Op
     if !bucket.info.settings.documents.contains(&ENCRYPTION) {
         return Ok(None);
     }
-    let read = |bucket: Bucket| async move { context.gateway.document(&bucket.info, &ENCRYPTION).await };
-    let Some(document) = context.with_bucket::<_, CallError, _>(read).await? else { return Ok(None) };
+    let read =
+        |bucket: Bucket| async move { context.gateway.document(&bucket.info, &ENCRYPTION).await };
+    let Some(document) = context.with_bucket::<_, CallError, _>(read).await? else {
+        return Ok(None);
+    };
     let root = xml::read(&document, "ServerSideEncryptionConfiguration", ELEMENTS_MAX)?;
     Wish::of_document(&root).map(Some)
 }
 
-/// Refuses to add a plain object to a bucket that got a default encryption after the bytes were stored.
+/// Refuses to add a plain object to a bucket that got a default encryption after the bytes were
+/// stored.
 pub(crate) fn check_default(bucket: &Bucket, is_encrypted: bool) -> Result<(), S3Error> {
     if !is_encrypted && bucket.info.settings.documents.contains(&ENCRYPTION) {
         let message = "The bucket's default encryption has just been set. Please try again.";
@@ -51,14 +59,16 @@ fn check_connection(context: &RequestContext) -> Result<(), S3Error> {
         return Ok(());
     }
     Err(S3Error::invalid_request(
-        "Requests specifying Server Side Encryption with Customer provided keys must be made over a secure connection.",
+        "Requests specifying Server Side Encryption with Customer provided keys must be made \
+         over a secure connection.",
     ))
 }
 
 /// Refuses an anonymous caller who writes or reads with SSE-KMS, as AWS does.
 fn check_caller(context: &RequestContext, holder: &DataKeyHolder) -> Result<(), S3Error> {
     if let (Caller::Anonymous(_), DataKeyHolder::Named { .. }) = (&context.caller, holder) {
-        let why = "Anonymous users cannot use server-side encryption with aws:kms. Please authenticate.";
+        let why =
+            "Anonymous users cannot use server-side encryption with aws:kms. Please authenticate.";
         return Err(S3Error { message: why.to_owned(), ..S3Error::access_denied(why) });
     }
     Ok(())
@@ -96,7 +106,8 @@ pub(crate) async fn seal(
     Ok(Encryption { holder, sealed })
 }
 
-/// Opens the data key of an object or upload. `known` is what the customer's key has opened already.
+/// Opens the data key of an object or upload. `known` is what the customer's key has opened
+/// already.
 pub(crate) async fn open(
     context: &RequestContext,
     encryption: Option<&Encryption>,
@@ -117,7 +128,8 @@ fn refusal(error: CallError) -> S3Error {
         CallError::Failed(failure) if failure.status == Status::Internal => {
             tracing::error!(%failure, "an encryption key cannot be used");
             S3Error::unavailable(
-                "The encryption key cannot be used at the moment. `ferrozone admin encryption-key list` and the log tell an operator why.",
+                "The encryption key cannot be used at the moment. `ferrozone admin \
+                 encryption-key list` and the log tell an operator why.",
             )
         }
         error => error.into(),
@@ -131,7 +143,10 @@ enum Misfit {
     Needless,
 }
 
-fn open_by(key: Option<&CustomerKey>, encryption: Option<&Encryption>) -> Result<Option<DataKey>, Misfit> {
+fn open_by(
+    key: Option<&CustomerKey>,
+    encryption: Option<&Encryption>,
+) -> Result<Option<DataKey>, Misfit> {
     let sealed = match encryption {
         Some(Encryption { holder: DataKeyHolder::Customer, sealed }) => sealed,
         _ if key.is_some() => return Err(Misfit::Needless),
@@ -141,7 +156,8 @@ fn open_by(key: Option<&CustomerKey>, encryption: Option<&Encryption>) -> Result
     open_data_key(&key.0, sealed).map(Some).ok_or(Misfit::Wrong)
 }
 
-/// Checks that a request to read an object has the key that it needs. Returns the data key if that has opened it.
+/// Checks that a request to read an object has the key that it needs. Returns the data key if that
+/// has opened it.
 pub(crate) fn check_reader(
     context: &RequestContext,
     encryption: Option<&Encryption>,
@@ -157,7 +173,8 @@ pub(crate) fn check_reader(
         refuse_method(context.headers())?;
     }
     let wrong = || {
-        let why = "Requests specifying Server Side Encryption with Customer provided keys must provide the correct secret key.";
+        let why = "Requests specifying Server Side Encryption with Customer provided keys must \
+                   provide the correct secret key.";
         S3Error {
             message: why.to_owned(),
             ..S3Error::access_denied("the object is encrypted by another key")
@@ -173,7 +190,8 @@ pub(crate) fn check_reader(
     open_by(key.as_ref(), encryption).map_err(|misfit| match misfit {
         Misfit::Wrong => wrong(),
         Misfit::Missing => S3Error::invalid_request(
-            "The object was stored using a form of Server Side Encryption. The correct parameters must be provided to retrieve the object.",
+            "The object was stored using a form of Server Side Encryption. The correct \
+             parameters must be provided to retrieve the object.",
         ),
         Misfit::Needless => {
             S3Error::invalid_request("The encryption parameters are not applicable to this object.")
@@ -181,7 +199,8 @@ pub(crate) fn check_reader(
     })
 }
 
-/// Checks that a request about an upload has the key that the upload was created with, and returns the upload's data key.
+/// Checks that a request about an upload has the key that the upload was created with, and returns
+/// the upload's data key.
 pub(crate) async fn open_upload(
     context: &RequestContext,
     encryption: Option<&Encryption>,
@@ -194,9 +213,12 @@ pub(crate) async fn open_upload(
     open(context, encryption, known).await
 }
 
-/// Checks the customer's key in a request that completes an upload. As on AWS, it can be left out unless the upload was
-/// created with a checksum algorithm.
-pub(crate) fn check_completion(context: &RequestContext, upload: &UploadInfo) -> Result<(), S3Error> {
+/// Checks the customer's key in a request that completes an upload. As on AWS, it can be left out
+/// unless the upload was created with a checksum algorithm.
+pub(crate) fn check_completion(
+    context: &RequestContext,
+    upload: &UploadInfo,
+) -> Result<(), S3Error> {
     if upload.checksum.is_none() && customer_key(context.headers(), KeyOf::Target)?.is_none() {
         return Ok(());
     }
@@ -213,9 +235,12 @@ fn open_upload_by_customer(
     }
     open_by(key.as_ref(), encryption).map_err(|misfit| {
         S3Error::invalid_request(match misfit {
-            Misfit::Wrong => "The provided encryption parameters did not match the ones used originally.",
+            Misfit::Wrong => {
+                "The provided encryption parameters did not match the ones used originally."
+            }
             Misfit::Missing | Misfit::Needless => {
-                "The multipart upload initiate requested encryption. Subsequent part requests must include the appropriate encryption parameters."
+                "The multipart upload initiate requested encryption. Subsequent part requests \
+                 must include the appropriate encryption parameters."
             }
         })
     })

@@ -12,8 +12,8 @@ use crate::protocol::lifecycle;
 /// The header.
 pub(crate) const EXPIRATION: HeaderName = HeaderName::from_static("x-amz-expiration");
 
-/// Returns the header's value. None if no rule names the object, or if the rules cannot be read now: the request itself has
-/// succeeded.
+/// Returns the header's value. None if no rule names the object, or if the rules cannot be read
+/// now: the request itself has succeeded.
 pub(crate) async fn of_object(
     gateway: &Gateway,
     bucket: &BucketInfo,

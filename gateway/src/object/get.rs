@@ -1,7 +1,7 @@
 //! GetObject, HeadObject and GetObjectAttributes.
 //!
-//! Invariant: an answer with status 200 or 206 carries exactly the bytes that it announces, or its connection
-//! breaks.
+//! Invariant: an answer with status 200 or 206 carries exactly the bytes that it announces, or its
+//! connection breaks.
 //!
 //! Not here: sending the bytes (`download`), reading blocks and verifying their checksums (client).
 
@@ -12,8 +12,9 @@ use std::sync::atomic::Ordering;
 use auth::Action;
 use client::service::CallError;
 use http::header::{
-    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH,
-    CONTENT_RANGE, CONTENT_TYPE, ETAG, EXPIRES, HeaderName, HeaderValue, LAST_MODIFIED,
+    ACCEPT_RANGES, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE,
+    CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, EXPIRES, HeaderName, HeaderValue,
+    LAST_MODIFIED,
 };
 use http::{HeaderMap, StatusCode};
 use wire::checksum::{Checksum, ChecksumAlgorithm};
@@ -46,8 +47,8 @@ use crate::protocol::xml::XmlWriter;
 
 /// The content type of an object that was stored without one, as on S3.
 const DEFAULT_CONTENT_TYPE: &str = "binary/octet-stream";
-/// Maximum number of attempts to look up a key in witness mode. There is another attempt if a key that was
-/// absent exists a moment later.
+/// Maximum number of attempts to look up a key in witness mode. There is another attempt if a key
+/// that was absent exists a moment later.
 const LOOK_UPS_MAX: usize = 5;
 /// Query parameters that override headers of the answer.
 const OVERRIDES: [(&str, HeaderName); 6] = [
@@ -91,16 +92,23 @@ pub(crate) async fn read(
     if context.arguments.version_id.is_none() {
         let (key, gateway) = (context.key()?, &context.gateway);
         let (head, tags) = (&info.head, &info.settings.tags);
-        let expiration = of_object(gateway, &bucket.info, key, head.size, tags, head.modified_ms).await;
+        let expiration =
+            of_object(gateway, &bucket.info, key, head.size, tags, head.modified_ms).await;
         if let Some(expiration) = expiration {
             set(answer.headers_mut(), EXPIRATION, &expiration);
         }
     }
     if has_body && !piece.bytes.is_empty() {
-        let data_key = encryption::open(context, info.attributes.encryption.as_ref(), data_key).await?;
+        let data_key =
+            encryption::open(context, info.attributes.encryption.as_ref(), data_key).await?;
         let size = info.head.size;
-        let reader =
-            ObjectReader::open(context, bucket.reference, found, piece.bytes.clone(), data_key.as_ref());
+        let reader = ObjectReader::open(
+            context,
+            bucket.reference,
+            found,
+            piece.bytes.clone(),
+            data_key.as_ref(),
+        );
         *answer.body_mut() = download::open(context, reader, piece.bytes, size).await?;
     }
     Ok(answer)
@@ -151,7 +159,9 @@ fn asked_attributes(context: &RequestContext) -> Result<Vec<&'static str>, S3Err
     const HEADER: &str = "x-amz-object-attributes";
     let mut asked = Vec::new();
     for value in context.headers().get_all(HEADER) {
-        for name in value.to_str().unwrap_or("").split(',').map(str::trim).filter(|name| !name.is_empty()) {
+        for name in
+            value.to_str().unwrap_or("").split(',').map(str::trim).filter(|name| !name.is_empty())
+        {
             let known = KNOWN.into_iter().find(|known| *known == name);
             asked.push(known.ok_or_else(|| {
                 S3Error::invalid_argument("Invalid attribute name specified.", HEADER, name)
@@ -167,12 +177,22 @@ fn asked_attributes(context: &RequestContext) -> Result<Vec<&'static str>, S3Err
 }
 
 /// Writes a page of the parts of a multipart object: their numbers, sizes and checksums.
-fn write_parts(context: &RequestContext, info: &KeyInfo, xml: &mut XmlWriter) -> Result<(), S3Error> {
+fn write_parts(
+    context: &RequestContext,
+    info: &KeyInfo,
+    xml: &mut XmlWriter,
+) -> Result<(), S3Error> {
     let number = |name: &'static str, default: u32| match context.header(name) {
         None => Ok(default),
-        Some(text) => text.trim().parse().ok().filter(|number| *number <= i32::MAX as u32).ok_or_else(|| {
-            S3Error::invalid_argument("Provided value is not a number from 0 to 2147483647.", name, text)
-        }),
+        Some(text) => {
+            text.trim().parse().ok().filter(|number| *number <= i32::MAX as u32).ok_or_else(|| {
+                S3Error::invalid_argument(
+                    "Provided value is not a number from 0 to 2147483647.",
+                    name,
+                    text,
+                )
+            })
+        }
     };
     let after = number("x-amz-part-number-marker", 0)?;
     let max = number("x-amz-max-parts", LIST_ENTRIES_MAX)?.min(LIST_ENTRIES_MAX);
@@ -198,19 +218,28 @@ fn write_parts(context: &RequestContext, info: &KeyInfo, xml: &mut XmlWriter) ->
     Ok(())
 }
 
-/// Looks up the version that the request means. With `layout_from`, the answer includes its blocks from that byte on.
-async fn look_up(context: &RequestContext, layout_from: Option<u64>) -> Result<(Bucket, KeyFound), S3Error> {
+/// Looks up the version that the request means. With `layout_from`, the answer includes its blocks
+/// from that byte on.
+async fn look_up(
+    context: &RequestContext,
+    layout_from: Option<u64>,
+) -> Result<(Bucket, KeyFound), S3Error> {
     let (key, subject) = (context.key()?, context.target()?);
     let session = &context.gateway.session;
     let look_up = |bucket: Bucket| async move {
         let version = version::named(context, &bucket)?;
-        let request = LookupKey { bucket: bucket.reference.clone(), key: key.clone(), layout_from, version };
+        let request =
+            LookupKey { bucket: bucket.reference.clone(), key: key.clone(), layout_from, version };
         match session.call(request).await {
             Ok(found) => {
                 context.permit_found(subject, &bucket, &found.info)?;
                 Ok(Some((bucket, found)))
             }
-            Err(error) if version.is_none() && is_no_such_key(&error) && context.gateway.config.witness => {
+            Err(error)
+                if version.is_none()
+                    && is_no_such_key(&error)
+                    && context.gateway.config.witness =>
+            {
                 witness_absence(context, &bucket, key).await?;
                 Ok(None)
             }
@@ -220,7 +249,9 @@ async fn look_up(context: &RequestContext, layout_from: Option<u64>) -> Result<(
     let _turn = context.lookup_turn().await?;
     for _ in 0..LOOK_UPS_MAX {
         let outcome = context.with_object_of(subject, look_up).await;
-        if let Some((bucket, found)) = outcome.map_err(|error| no_such_key(error.into(), context))? {
+        if let Some((bucket, found)) =
+            outcome.map_err(|error| no_such_key(error.into(), context))?
+        {
             context.found(|log| log.size = Some(found.info.head.size));
             context.witness(found.read_index);
             context.version_witness.store(found.info.version.index, Ordering::Release);
@@ -230,9 +261,13 @@ async fn look_up(context: &RequestContext, layout_from: Option<u64>) -> Result<(
     Err(S3Error::slow_down("the key comes and goes"))
 }
 
-/// Confirms in witness mode that a key is absent. A rejection carries no Raft index, but a listing does, so
-/// this lists the keys that begin with the name. Succeeds if the key exists by now.
-async fn witness_absence(context: &RequestContext, bucket: &Bucket, key: &KeyName) -> Result<(), CallError> {
+/// Confirms in witness mode that a key is absent. A rejection carries no Raft index, but a listing
+/// does, so this lists the keys that begin with the name. Succeeds if the key exists by now.
+async fn witness_absence(
+    context: &RequestContext,
+    bucket: &Bucket,
+    key: &KeyName,
+) -> Result<(), CallError> {
     let (prefix, nothing) = (key.as_str().to_owned(), String::new);
     let bucket = bucket.reference.clone();
     let request = ListKeys { bucket, prefix, delimiter: nothing(), after: nothing(), max: 1 };
@@ -256,7 +291,8 @@ fn no_such_key(error: S3Error, context: &RequestContext) -> S3Error {
 
 /// Returns the answer 304, or the error 412, if a condition of the request demands it.
 fn judge(context: &RequestContext, info: &KeyInfo) -> Result<Option<Response>, S3Error> {
-    match READ.decide(context.headers(), info.head.etag, info.head.modified_ms, context.received_ms) {
+    match READ.decide(context.headers(), info.head.etag, info.head.modified_ms, context.received_ms)
+    {
         Verdict::Holds => Ok(None),
         Verdict::Failed => Err(S3Error::precondition_failed("If-Match or If-Unmodified-Since")),
         Verdict::NotModified => {
@@ -306,8 +342,8 @@ impl Wanted {
         }
     }
 
-    /// Returns the byte from which to look up blocks. The object's size is not known yet, so this is 0 for a
-    /// range of last bytes.
+    /// Returns the byte from which to look up blocks. The object's size is not known yet, so this
+    /// is 0 for a range of last bytes.
     fn first_byte(self) -> u64 {
         match self {
             Self::Range(ByteRange::Span(first, _) | ByteRange::From(first)) => first,
@@ -318,7 +354,9 @@ impl Wanted {
     fn resolve(self, info: &KeyInfo) -> Result<Piece, S3Error> {
         let size = info.head.size;
         match self {
-            Self::Whole => Ok(Piece { bytes: 0..size, is_partial: false, parts_count: None, part: None }),
+            Self::Whole => {
+                Ok(Piece { bytes: 0..size, is_partial: false, parts_count: None, part: None })
+            }
             Self::Range(range) => match range.resolve(size) {
                 Ok(bytes) => {
                     let is_partial = !bytes.is_empty();
@@ -347,7 +385,12 @@ impl Wanted {
                     .with("ActualPartCount", parts_count(info).max(1).to_string())
                 })?;
                 let is_partial = !bytes.is_empty();
-                Ok(Piece { bytes, is_partial, parts_count: Some(parts_count(info)), part: Some(number) })
+                Ok(Piece {
+                    bytes,
+                    is_partial,
+                    parts_count: Some(parts_count(info)),
+                    part: Some(number),
+                })
             }
         }
     }
@@ -410,11 +453,17 @@ fn describe(
     if let Some((part, kind)) = piece.part.and_then(|part| Some((part, info.head.checksum?.1))) {
         // S3 shows the checksum of a part even if the request does not ask for it.
         if let Some(checksum) = part_checksum(info, part) {
-            set(headers, HeaderName::from_static(checksum.algorithm.header()), &checksum::encode(&checksum));
+            set(
+                headers,
+                HeaderName::from_static(checksum.algorithm.header()),
+                &checksum::encode(&checksum),
+            );
             headers.insert("x-amz-checksum-type", HeaderValue::from_static(kind.name()));
         }
     } else if is_whole
-        && context.header("x-amz-checksum-mode").is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"))
+        && context
+            .header("x-amz-checksum-mode")
+            .is_some_and(|mode| mode.eq_ignore_ascii_case("ENABLED"))
         && let Some(checksum) = shown_checksum(info)
     {
         checksum::set_headers(headers, checksum, info.head.etag.parts);
@@ -447,11 +496,15 @@ fn set_attributes(headers: &mut HeaderMap, info: &KeyInfo) {
     }
     // S3 omits the header for STANDARD.
     if info.head.storage_class != StorageClass::Standard {
-        headers.insert("x-amz-storage-class", HeaderValue::from_static(info.head.storage_class.name()));
+        headers.insert(
+            "x-amz-storage-class",
+            HeaderValue::from_static(info.head.storage_class.name()),
+        );
     }
 }
 
-/// Sets a header that was stored with the key. Does nothing if the stored text is not a valid header value.
+/// Sets a header that was stored with the key. Does nothing if the stored text is not a valid
+/// header value.
 fn set_kept(headers: &mut HeaderMap, name: HeaderName, value: Option<HeaderValue>) {
     if let Some(value) = value {
         headers.insert(name, value);
@@ -460,7 +513,8 @@ fn set_kept(headers: &mut HeaderMap, name: HeaderName, value: Option<HeaderValue
 
 /// Returns the checksum to show in answers: the one that the client chose, or else CRC64NVME.
 pub(crate) fn shown_checksum(info: &KeyInfo) -> Option<&Checksum> {
-    let algorithm = info.head.checksum.map_or(ChecksumAlgorithm::Crc64Nvme, |(algorithm, _)| algorithm);
+    let algorithm =
+        info.head.checksum.map_or(ChecksumAlgorithm::Crc64Nvme, |(algorithm, _)| algorithm);
     info.checksums.iter().find(|checksum| checksum.algorithm == algorithm)
 }
 
@@ -472,19 +526,23 @@ fn part_checksum(info: &KeyInfo, number: u32) -> Option<Checksum> {
     Some(Checksum::full(algorithm, value))
 }
 
-/// Combines the checksums of an object's parts into one over all its bytes. Returns None if the algorithm
-/// does not allow that or the parts' checksums were not stored.
+/// Combines the checksums of an object's parts into one over all its bytes. Returns None if the
+/// algorithm does not allow that or the parts' checksums were not stored.
 pub(crate) fn whole_checksum(info: &KeyInfo, algorithm: ChecksumAlgorithm) -> Option<Checksum> {
     let numbers = 1..=parts_count(info);
     let parts: Option<Vec<(u64, Checksum)>> = numbers
         .map(|number| {
             let bytes = part_bytes(&info.parts, number)?;
-            let checksum = part_checksum(info, number).filter(|checksum| checksum.algorithm == algorithm)?;
+            let checksum =
+                part_checksum(info, number).filter(|checksum| checksum.algorithm == algorithm)?;
             Some((bytes.end - bytes.start, checksum))
         })
         .collect();
     let parts = parts?;
-    Checksum::joined(algorithm, parts.iter().map(|(size, checksum)| (*size, checksum.value.as_slice())))
+    Checksum::joined(
+        algorithm,
+        parts.iter().map(|(size, checksum)| (*size, checksum.value.as_slice())),
+    )
 }
 
 /// Applies the `response-*` parameters, which only a signed request may use.

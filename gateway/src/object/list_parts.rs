@@ -22,13 +22,15 @@ pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: Source) -> Outc
     let marker = match query.get_set("part-number-marker") {
         None => 0,
         Some(text) => {
-            text.parse::<i32>().ok().and_then(|marker| u32::try_from(marker).ok()).ok_or_else(|| {
-                S3Error::invalid_argument(
-                    "Argument part-number-marker must be an integer between 0 and 2147483647",
-                    "part-number-marker",
-                    text,
-                )
-            })?
+            text.parse::<i32>().ok().and_then(|marker| u32::try_from(marker).ok()).ok_or_else(
+                || {
+                    S3Error::invalid_argument(
+                        "Argument part-number-marker must be an integer between 0 and 2147483647",
+                        "part-number-marker",
+                        text,
+                    )
+                },
+            )?
         }
     };
     let key = context.key()?;
@@ -71,7 +73,9 @@ pub(crate) async fn list_parts(context: &Arc<RequestContext>, _: Source) -> Outc
         xml.text("LastModified", &response::iso_date(part.modified_ms));
         xml.text("ETag", &format!("\"{}\"", part.etag));
         xml.number("Size", part.size);
-        if let Some(checksum) = part.checksums.iter().find(|checksum| Some(checksum.algorithm) == wish) {
+        if let Some(checksum) =
+            part.checksums.iter().find(|checksum| Some(checksum.algorithm) == wish)
+        {
             xml.text(checksum::element(checksum.algorithm), &checksum::encode(checksum));
         }
         xml.close("Part");

@@ -1,6 +1,7 @@
 //! Operations on objects and multipart uploads.
 //!
-//! Not here: storing request bodies (`body`), listing buckets (`bucket`), what a commit does (meta).
+//! Not here: storing request bodies (`body`), listing buckets (`bucket`), what a commit does
+//! (meta).
 
 mod commit;
 pub(crate) mod copy;

@@ -40,8 +40,16 @@ pub(crate) async fn upload_part(context: &Arc<RequestContext>, source: Source) -
     let data_key = open_upload(context, upload.encryption.as_ref()).await?;
 
     let replaced = store::Replaced::Part(upload_id, part);
-    let body = store::store(context, source, &claims, asked, upload.replication, data_key.as_ref(), replaced)
-        .await?;
+    let body = store::store(
+        context,
+        source,
+        &claims,
+        asked,
+        upload.replication,
+        data_key.as_ref(),
+        replaced,
+    )
+    .await?;
     let etag = Etag::whole(body.md5);
     let (checksums, algorithm) = commit_part(context.clone(), upload_id, part, body).await?;
 
@@ -54,8 +62,8 @@ pub(crate) async fn upload_part(context: &Arc<RequestContext>, source: Source) -
     Ok(answer)
 }
 
-/// UploadPartCopy: makes a part from a range of an object. The bytes are copied, because a part needs its own
-/// MD5.
+/// UploadPartCopy: makes a part from a range of an object. The bytes are copied, because a part
+/// needs its own MD5.
 pub(crate) async fn upload_part_copy(context: &Arc<RequestContext>, body: Source) -> Outcome {
     let (upload_id, part) = part_of(context)?;
     let source = CopySource::of(context)?;
@@ -88,9 +96,11 @@ pub(crate) async fn upload_part_copy(context: &Arc<RequestContext>, body: Source
     store::check_quota(context, store::Replaced::Part(upload_id, part), length).await?;
     let info = found.info.clone();
     let source_key = open_source(context, &info).await?;
-    let stream = ObjectReader::open(context, bucket.reference.clone(), found, bytes, source_key.as_ref());
+    let stream =
+        ObjectReader::open(context, bucket.reference.clone(), found, bytes, source_key.as_ref());
     let body =
-        store::store_copy(context, stream, length, asked, upload.replication, data_key.as_ref()).await?;
+        store::store_copy(context, stream, length, asked, upload.replication, data_key.as_ref())
+            .await?;
     let etag = Etag::whole(body.md5);
     let (checksums, _) = commit_part(context.clone(), upload_id, part, body).await?;
 
@@ -116,7 +126,9 @@ fn source_range(text: &str) -> Result<Range<u64>, S3Error> {
             Ok(first..last + 1)
         }
         _ => {
-            let message = "The x-amz-copy-source-range value must be of the form bytes=first-last where first and last are the zero-based offsets of the first and last bytes to copy";
+            let message = "The x-amz-copy-source-range value must be of the form \
+                           bytes=first-last where first and last are the zero-based offsets of \
+                           the first and last bytes to copy";
             Err(S3Error::invalid_argument(message, SOURCE_RANGE, text))
         }
     }
@@ -128,9 +140,13 @@ fn part_of(context: &RequestContext) -> Result<(WriteId, u32), S3Error> {
     Ok((context.arguments.upload, part))
 }
 
-/// Looks up an upload in progress to which the caller adds parts, or completes it. As on AWS, only the user who
-/// began it may do so. The request is judged by the upload's encryption and storage class, whatever its headers say.
-pub(crate) async fn get_upload(context: &RequestContext, upload: WriteId) -> Result<UploadInfo, S3Error> {
+/// Looks up an upload in progress to which the caller adds parts, or completes it. As on AWS, only
+/// the user who began it may do so. The request is judged by the upload's encryption and storage
+/// class, whatever its headers say.
+pub(crate) async fn get_upload(
+    context: &RequestContext,
+    upload: WriteId,
+) -> Result<UploadInfo, S3Error> {
     let (key, session) = (context.key()?, &context.gateway.session);
     let work = |bucket: Bucket| async move {
         Ok(session.call(GetUpload { bucket: bucket.reference, key: key.clone(), upload }).await?)
@@ -151,14 +167,23 @@ pub(crate) async fn get_upload(context: &RequestContext, upload: WriteId) -> Res
 
 /// Refuses a part whose checksum uses another algorithm than its upload was created with.
 /// If the object's checksum is composite, also refuses a part without a checksum, as AWS does.
-fn check_algorithm(context: &RequestContext, claims: &Claims, upload: &UploadInfo) -> Result<(), S3Error> {
+fn check_algorithm(
+    context: &RequestContext,
+    claims: &Claims,
+    upload: &UploadInfo,
+) -> Result<(), S3Error> {
     let Some((asked, kind)) = upload.checksum else { return Ok(()) };
     // SDKs move the checksum of a presigned part into its URL.
-    let is_in_query =
-        || context.query.iter().any(|parameter| parameter.name.eq_ignore_ascii_case(asked.header()));
+    let is_in_query = || {
+        context.query.iter().any(|parameter| parameter.name.eq_ignore_ascii_case(asked.header()))
+    };
     let given = match &claims.checksum {
         Some((given, _)) if *given != asked => given.name(),
-        None | Some((_, ClaimedValue::Named)) if kind == ChecksumKind::Composite && !is_in_query() => "null",
+        None | Some((_, ClaimedValue::Named))
+            if kind == ChecksumKind::Composite && !is_in_query() =>
+        {
+            "null"
+        }
         _ => return Ok(()),
     };
 
@@ -169,8 +194,8 @@ fn check_algorithm(context: &RequestContext, claims: &Claims, upload: &UploadInf
     )))
 }
 
-/// Adds the part to its upload, in a separate task. Returns the part's checksums and the algorithm that the
-/// request or the upload named.
+/// Adds the part to its upload, in a separate task. Returns the part's checksums and the algorithm
+/// that the request or the upload named.
 async fn commit_part(
     context: Arc<RequestContext>,
     upload: WriteId,

@@ -1,7 +1,8 @@
 //! PostObject: stores an object that a browser sends as a form.
 //!
-//! A form is a PutObject request in other words: its fields stand for headers, and its signature covers a policy that
-//! says which fields may be sent. So this file makes that request, and `put` does the rest.
+//! A form is a PutObject request in other words: its fields stand for headers, and its signature
+//! covers a policy that says which fields may be sent. So this file makes that request, and `put`
+//! does the rest.
 //!
 //! Invariant: the file is read only after the signature and the policy were checked.
 //!
@@ -28,7 +29,8 @@ use crate::protocol::response::{self, Outcome, set};
 use crate::protocol::xml::XmlWriter;
 
 /// Characters of a key that are encoded in its URL.
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+const ENCODED: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 /// PostObject.
 pub(crate) async fn post_object(context: &Arc<RequestContext>, source: Source) -> Outcome {
@@ -71,7 +73,8 @@ async fn authenticate_form(context: &RequestContext, fields: &Fields) -> Result<
         (None, _) => return Err(auth::AuthError::FormIncomplete { field: "Policy" }.into()),
     };
     let signed = Arc::new(SignedPolicy { presented, policy });
-    authenticate(gateway, context.connection.sender, Signed::Policy(&signed), context.received_ms).await
+    authenticate(gateway, context.connection.sender, Signed::Policy(&signed), context.received_ms)
+        .await
 }
 
 /// Answers in the way that the form asks for: with a redirect, a status or a document.
@@ -120,8 +123,12 @@ fn redirect_to(url: &str, bucket: &str, key: &str, etag: &str) -> Option<HeaderV
 
 /// Returns the object's URL, as the client addressed the bucket.
 fn location(context: &RequestContext, key: &str) -> String {
-    let host =
-        context.parts.headers.get(http::header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("");
+    let host = context
+        .parts
+        .headers
+        .get(http::header::HOST)
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or("");
     let scheme = if context.connection.is_secure { "https" } else { "http" };
     let path = context.parts.uri.path().trim_end_matches('/');
     format!("{scheme}://{host}{path}/{}", utf8_percent_encode(key, ENCODED))
@@ -133,7 +140,9 @@ mod tests {
 
     #[test]
     fn only_web_pages_are_redirected_to() {
-        let to = |url| redirect_to(url, "b", "a b/ä", "\"e\"").map(|url| url.to_str().unwrap().to_owned());
+        let to = |url| {
+            redirect_to(url, "b", "a b/ä", "\"e\"").map(|url| url.to_str().unwrap().to_owned())
+        };
         let names = "bucket=b&key=a%20b/%C3%A4&etag=%22e%22";
         assert_eq!(to("https://a.test/done"), Some(format!("https://a.test/done?{names}")));
         assert_eq!(to("http://a.test/?x=1"), Some(format!("http://a.test/?x=1&{names}")));

@@ -7,7 +7,8 @@
 //!   answer 200
 //! ```
 //!
-//! Invariant: an object becomes visible only if everything that the request claims about its body is true.
+//! Invariant: an object becomes visible only if everything that the request claims about its body
+//! is true.
 //!
 //! Not here: multipart uploads (see `parts`), the decision to commit (meta).
 
@@ -64,14 +65,16 @@ pub(crate) fn describe(committed: &Committed, asked: &HeaderMap, headers: &mut H
     show_encryption(committed.encryption.as_ref(), asked, headers);
 }
 
-/// Stores the body as the object that the request's headers describe. `acl` takes the place of the one in the headers.
+/// Stores the body as the object that the request's headers describe. `acl` takes the place of the
+/// one in the headers.
 pub(crate) async fn store_object(
     context: &Arc<RequestContext>,
     source: Source,
     acl: Option<NewAcl>,
 ) -> Result<Committed, S3Error> {
     let claims = Claims::of(context.headers())?;
-    let mut attributes = headers::attributes(context.headers(), context.arguments.redirect.as_deref())?;
+    let mut attributes =
+        headers::attributes(context.headers(), context.arguments.redirect.as_deref())?;
     let storage_class = context.arguments.storage_class.unwrap_or_default();
     let settings = settings_of_new(context).await?;
     let acl = match acl {
@@ -86,14 +89,23 @@ pub(crate) async fn store_object(
     attributes.encryption = encryption;
 
     let (data_key, key) = (data_key.as_ref(), context.key()?);
-    let body = store::store(context, source, &claims, None, replication, data_key, store::Replaced::Key(key))
-        .await?;
+    let body = store::store(
+        context,
+        source,
+        &claims,
+        None,
+        replication,
+        data_key,
+        store::Replaced::Key(key),
+    )
+    .await?;
 
     let new = NewKey { storage_class, replication, attributes, settings, acl };
     commit_object(context, body, new).await
 }
 
-/// Returns the tags, retention and legal hold of a new object. Fails if the bucket cannot have them.
+/// Returns the tags, retention and legal hold of a new object. Fails if the bucket cannot have
+/// them.
 pub(crate) async fn settings_of_new(context: &RequestContext) -> Result<KeySettings, S3Error> {
     let settings = &context.arguments.settings;
     if settings.retention.is_some() || settings.legal_hold.is_some() {
@@ -102,11 +114,12 @@ pub(crate) async fn settings_of_new(context: &RequestContext) -> Result<KeySetti
     Ok(settings.clone())
 }
 
-/// Refuses `partNumber` without `uploadId`, because a misdirected part must not replace the whole object, and `versionId`,
-/// because a write makes a version of its own.
+/// Refuses `partNumber` without `uploadId`, because a misdirected part must not replace the whole
+/// object, and `versionId`, because a write makes a version of its own.
 pub(crate) fn refuse_parameters(context: &RequestContext) -> Result<(), S3Error> {
     if let Some(part) = context.query.get("partNumber") {
-        let message = "This operation does not accept a query parameter partNumber without an uploadId.";
+        let message =
+            "This operation does not accept a query parameter partNumber without an uploadId.";
         return Err(S3Error::invalid_argument(message, "partNumber", part));
     }
     if let Some(version) = context.query.get("versionId") {
@@ -116,9 +129,9 @@ pub(crate) fn refuse_parameters(context: &RequestContext) -> Result<(), S3Error>
     Ok(())
 }
 
-/// Refuses a write before its body is read if the caller may not write to the bucket or the condition does
-/// not hold. OM checks both again at the commit. Returns the bucket, whose configuration determines the
-/// replication of the new key.
+/// Refuses a write before its body is read if the caller may not write to the bucket or the
+/// condition does not hold. OM checks both again at the commit. Returns the bucket, whose
+/// configuration determines the replication of the new key.
 pub(crate) async fn check_before_body(context: &RequestContext) -> Result<Bucket, S3Error> {
     let condition = &context.arguments.condition;
     if *condition == WriteCondition::None {

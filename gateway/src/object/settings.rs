@@ -85,7 +85,8 @@ pub(crate) async fn put_retention(context: &Arc<RequestContext>, body: Source) -
         lock::read_retention(&xml::read(&body, "Retention", ELEMENTS_MAX)?, wire::clock::now_ms())?;
     check_lock(&bucket)?;
     let bypasses_governance = context.arguments.bypasses_governance;
-    change(context, SettingsChange::Retention { retention, bypasses_governance }, StatusCode::OK).await
+    change(context, SettingsChange::Retention { retention, bypasses_governance }, StatusCode::OK)
+        .await
 }
 
 /// GetObjectLegalHold.
@@ -108,7 +109,11 @@ pub(crate) async fn put_legal_hold(context: &Arc<RequestContext>, body: Source) 
 
 /// Refuses a retention or legal hold in a bucket that cannot have one. The command decides again.
 pub(crate) fn check_lock(bucket: &Bucket) -> Result<(), S3Error> {
-    if bucket.info.settings.lock.is_some() { Ok(()) } else { Err(wire::om::Rejection::NoObjectLock.into()) }
+    if bucket.info.settings.lock.is_some() {
+        Ok(())
+    } else {
+        Err(wire::om::Rejection::NoObjectLock.into())
+    }
 }
 
 fn no_lock() -> S3Error {
@@ -123,7 +128,10 @@ async fn locked_settings(context: &RequestContext) -> Result<KeySettings, S3Erro
 }
 
 /// The version that the request means, and its bucket.
-async fn look_up(context: &RequestContext, if_deleted: IfDeleted) -> Result<(Bucket, KeyInfo), S3Error> {
+async fn look_up(
+    context: &RequestContext,
+    if_deleted: IfDeleted,
+) -> Result<(Bucket, KeyInfo), S3Error> {
     let (key, subject) = (context.key()?, context.target()?);
     let look_up = |bucket: Bucket| async move {
         let request = LookupKey {
@@ -140,9 +148,11 @@ async fn look_up(context: &RequestContext, if_deleted: IfDeleted) -> Result<(Buc
             Err(error) => Err(version::refusal(context, &bucket, error, if_deleted)),
         }
     };
-    context.with_object_of(subject, look_up).await.map_err(S3Error::from).map_err(|error| match error.code {
-        "NoSuchKey" if error.details.is_empty() => S3Error::no_such_key(key.as_str()),
-        _ => error,
+    context.with_object_of(subject, look_up).await.map_err(S3Error::from).map_err(|error| {
+        match error.code {
+            "NoSuchKey" if error.details.is_empty() => S3Error::no_such_key(key.as_str()),
+            _ => error,
+        }
     })
 }
 
@@ -152,7 +162,11 @@ fn shown(mut answer: Response, bucket: &Bucket, info: &KeyInfo) -> Response {
 }
 
 /// Makes a change.
-async fn change(context: &Arc<RequestContext>, change: SettingsChange, status: StatusCode) -> Outcome {
+async fn change(
+    context: &Arc<RequestContext>,
+    change: SettingsChange,
+    status: StatusCode,
+) -> Outcome {
     context.sets(match &change {
         SettingsChange::Tags(tags) => KeySettings { tags: tags.clone(), ..KeySettings::default() },
         SettingsChange::Retention { retention, .. } => {
@@ -166,7 +180,8 @@ async fn change(context: &Arc<RequestContext>, change: SettingsChange, status: S
     change_by(context, move |_| Ok(change.clone()), status).await
 }
 
-/// Makes the change that `decide` returns. `decide` sees the bucket as it is when the change takes effect.
+/// Makes the change that `decide` returns. `decide` sees the bucket as it is when the change takes
+/// effect.
 async fn change_by(
     context: &Arc<RequestContext>,
     decide: impl Fn(&Bucket) -> Result<SettingsChange, S3Error> + Send + Sync + 'static,
@@ -193,7 +208,9 @@ async fn change_by(
                 let changed: Result<_, CallError> = work.gateway.session.command(make).await;
                 match changed {
                     Ok(changed) => Ok((bucket, tells_version.then_some(changed.version))),
-                    Err(error) => Err(version::refusal(work, &bucket, error, IfDeleted::NotAllowed)),
+                    Err(error) => {
+                        Err(version::refusal(work, &bucket, error, IfDeleted::NotAllowed))
+                    }
                 }
             }
         };

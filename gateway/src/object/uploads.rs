@@ -1,7 +1,7 @@
 //! CreateMultipartUpload, CompleteMultipartUpload, AbortMultipartUpload.
 //!
-//! Not here: storing parts (see `parts`), listing them (see `list_parts`), joining them into an object
-//! (meta).
+//! Not here: storing parts (see `parts`), listing them (see `list_parts`), joining them into an
+//! object (meta).
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use wire::ids::VersionId;
 use wire::limits::{PARTS_MAX, PUT_BYTES_MAX};
 use wire::names::KeyName;
 use wire::om::{
-    AbortUpload, CompleteUpload, CompletedPart, CreateUpload, KeySettings, LIFECYCLE, LookupKey, Rejection,
-    UploadOptions,
+    AbortUpload, CompleteUpload, CompletedPart, CreateUpload, KeySettings, LIFECYCLE, LookupKey,
+    Rejection, UploadOptions,
 };
 
 use crate::access::acl::NewAccess;
@@ -33,8 +33,8 @@ use crate::protocol::ids::{part_number, version_id};
 use crate::protocol::response::{self, Outcome};
 use crate::protocol::xml::{self, ELEMENTS_PER_ENTRY_MAX, Element, XmlWriter};
 
-/// Maximum size of a CompleteMultipartUpload body in bytes. It has room for 10,000 parts with ETag, checksum
-/// and indentation.
+/// Maximum size of a CompleteMultipartUpload body in bytes. It has room for 10,000 parts with ETag,
+/// checksum and indentation.
 const COMPLETE_XML_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of an object in bytes: S3 allows 10,000 parts of 5 GiB.
 const OBJECT_BYTES_MAX: u64 = PARTS_MAX as u64 * PUT_BYTES_MAX;
@@ -95,22 +95,30 @@ pub(crate) async fn create_multipart_upload(context: &Arc<RequestContext>, _: So
     let mut response = response::xml(xml);
     if let Some((algorithm, kind)) = checksum {
         let headers = response.headers_mut();
-        response::set(headers, HeaderName::from_static("x-amz-checksum-algorithm"), algorithm.name());
+        response::set(
+            headers,
+            HeaderName::from_static("x-amz-checksum-algorithm"),
+            algorithm.name(),
+        );
         response::set(headers, HeaderName::from_static("x-amz-checksum-type"), kind.name());
     }
     show_encryption(encryption.as_ref(), context.headers(), response.headers_mut());
     Ok(response)
 }
 
-/// Reads which checksum the object should have, from `x-amz-checksum-algorithm` and `x-amz-checksum-type`.
-fn checksum_wish(headers: &HeaderMap) -> Result<Option<(ChecksumAlgorithm, ChecksumKind)>, S3Error> {
+/// Reads which checksum the object should have, from `x-amz-checksum-algorithm` and
+/// `x-amz-checksum-type`.
+fn checksum_wish(
+    headers: &HeaderMap,
+) -> Result<Option<(ChecksumAlgorithm, ChecksumKind)>, S3Error> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("").trim());
     let kind = text("x-amz-checksum-type").map(parse_kind).transpose()?;
     let Some(algorithm) = text("x-amz-checksum-algorithm").map(parse_algorithm).transpose()? else {
         return match kind {
             None => Ok(None),
             Some(_) => Err(S3Error::invalid_request(
-                "The x-amz-checksum-type header can only be used with the x-amz-checksum-algorithm header.",
+                "The x-amz-checksum-type header can only be used with the \
+                 x-amz-checksum-algorithm header.",
             )),
         };
     };
@@ -129,7 +137,8 @@ fn checksum_wish(headers: &HeaderMap) -> Result<Option<(ChecksumAlgorithm, Check
     Ok(Some((algorithm, kind)))
 }
 
-/// Whether an object that is uploaded in parts can have such a checksum. Only CRCs of parts can be combined to that of all bytes.
+/// Whether an object that is uploaded in parts can have such a checksum. Only CRCs of parts can be
+/// combined to that of all bytes.
 const fn can_be(algorithm: ChecksumAlgorithm, kind: ChecksumKind) -> bool {
     match kind {
         ChecksumKind::Composite => !matches!(algorithm, ChecksumAlgorithm::Crc64Nvme),
@@ -146,7 +155,10 @@ fn parse_kind(text: &str) -> Result<ChecksumKind, S3Error> {
 }
 
 /// CompleteMultipartUpload: makes an object from the parts that the body lists.
-pub(crate) async fn complete_multipart_upload(context: &Arc<RequestContext>, body: Source) -> Outcome {
+pub(crate) async fn complete_multipart_upload(
+    context: &Arc<RequestContext>,
+    body: Source,
+) -> Outcome {
     let key = context.key()?.clone();
     // Check the bucket and the permission first, so that a refusal comes before the body is read.
     context.bucket().await?;
@@ -161,7 +173,8 @@ pub(crate) async fn complete_multipart_upload(context: &Arc<RequestContext>, bod
             check_checksums(upload.checksum, kind, &parts)?;
             encryption::check_completion(context, &upload)?;
             // Some clients leave out the suffix of a composite checksum, minio-go for one.
-            if let (None, Some(expected), Some((_, of_upload))) = (kind, &mut expected, upload.checksum)
+            if let (None, Some(expected), Some((_, of_upload))) =
+                (kind, &mut expected, upload.checksum)
                 && expected.kind == ChecksumKind::FullObject
             {
                 expected.kind = of_upload;
@@ -219,7 +232,8 @@ pub(crate) async fn complete_multipart_upload(context: &Arc<RequestContext>, bod
     Ok(answer)
 }
 
-/// Returns when a lifecycle rule removes the new object. Its tags came with the upload, so OM is asked for them.
+/// Returns when a lifecycle rule removes the new object. Its tags came with the upload, so OM is
+/// asked for them.
 async fn expiration(
     context: &RequestContext,
     bucket: &Bucket,
@@ -230,7 +244,8 @@ async fn expiration(
     if !info.settings.documents.contains(&LIFECYCLE) {
         return None;
     }
-    let request = LookupKey { bucket: reference.clone(), key: key.clone(), layout_from: None, version: None };
+    let request =
+        LookupKey { bucket: reference.clone(), key: key.clone(), layout_from: None, version: None };
     let found = context.gateway.session.call(request).await.ok()?.info;
     let (head, tags) = (&found.head, &found.settings.tags);
     if found.version != version {
@@ -252,8 +267,9 @@ fn stated_kind(headers: &HeaderMap) -> Result<Option<ChecksumKind>, S3Error> {
     kind.map(|value| parse_kind(value.to_str().unwrap_or("").trim())).transpose()
 }
 
-/// Refuses a Complete request whose checksums do not fit `asked`, the algorithm and kind that its upload was
-/// created with. If the object's checksum is composite, the request must include the checksum of every part.
+/// Refuses a Complete request whose checksums do not fit `asked`, the algorithm and kind that its
+/// upload was created with. If the object's checksum is composite, the request must include the
+/// checksum of every part.
 fn check_checksums(
     asked: Option<(ChecksumAlgorithm, ChecksumKind)>,
     stated: Option<ChecksumKind>,
@@ -262,7 +278,8 @@ fn check_checksums(
     let kind = asked.map(|(_, kind)| kind);
     if stated.is_some() && stated != kind {
         return Err(S3Error::invalid_request(format!(
-            "The upload was created using the {} checksum mode. The complete request must use the same checksum mode.",
+            "The upload was created using the {} checksum mode. The complete request must use \
+             the same checksum mode.",
             kind.map_or("null", ChecksumKind::name)
         )));
     }
@@ -271,8 +288,9 @@ fn check_checksums(
         match &part.checksum {
             None if kind == ChecksumKind::Composite => {
                 return Err(S3Error::invalid_request(format!(
-                    "The upload was created using a {} checksum. The complete request must include the checksum for each \
-                     part. It was missing for part {} in the request.",
+                    "The upload was created using a {} checksum. The complete request must \
+                     include the checksum for each part. It was missing for part {} in the \
+                     request.",
                     algorithm.name().to_ascii_lowercase(),
                     part.part
                 )));
@@ -293,7 +311,8 @@ fn check_checksums(
 
 /// Adds the ETag that the client gave for the part to an InvalidPart error.
 fn with_given_etag(refusal: S3Error, body: &[u8]) -> S3Error {
-    let number = refusal.details.iter().find(|(name, _)| *name == "PartNumber").map(|(_, number)| number);
+    let number =
+        refusal.details.iter().find(|(name, _)| *name == "PartNumber").map(|(_, number)| number);
     let (Some(number), "InvalidPart", Ok(root)) = (number, refusal.code, read_parts(body)) else {
         return refusal;
     };
@@ -306,9 +325,12 @@ fn with_given_etag(refusal: S3Error, body: &[u8]) -> S3Error {
     }
 }
 
-/// Returns the checksum that the client expects of the object. Complete requests send it in the headers that
-/// hold the body's checksum in other requests.
-fn expected_checksum(headers: &HeaderMap, stated: Option<ChecksumKind>) -> Result<Option<Checksum>, S3Error> {
+/// Returns the checksum that the client expects of the object. Complete requests send it in the
+/// headers that hold the body's checksum in other requests.
+fn expected_checksum(
+    headers: &HeaderMap,
+    stated: Option<ChecksumKind>,
+) -> Result<Option<Checksum>, S3Error> {
     let mut found = None;
     for algorithm in ChecksumAlgorithm::ALL {
         let Some(value) = headers.get(algorithm.header()) else { continue };
@@ -316,15 +338,16 @@ fn expected_checksum(headers: &HeaderMap, stated: Option<ChecksumKind>) -> Resul
             .ok_or_else(|| checksum::invalid_value(algorithm.header()))?;
         if found.replace(checksum).is_some() {
             return Err(S3Error::invalid_request(
-                "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.",
+                "Expecting a single x-amz-checksum- header. Multiple checksum Types are not \
+                 allowed.",
             ));
         }
     }
     Ok(found)
 }
 
-/// Parses `base64` or `base64-N`. If the request does not state the kind, the suffix `-N` marks a composite
-/// checksum.
+/// Parses `base64` or `base64-N`. If the request does not state the kind, the suffix `-N` marks a
+/// composite checksum.
 fn parse_checksum(
     algorithm: ChecksumAlgorithm,
     text: &str,
@@ -363,7 +386,8 @@ fn read_parts(body: &[u8]) -> Result<Element, S3Error> {
 /// Returns the parts that the body lists. They must be in ascending order without duplicates.
 fn completed_parts(body: &[u8]) -> Result<Vec<CompletedPart>, S3Error> {
     let root = read_parts(body)?;
-    let parts = root.children_named("Part").map(completed_part).collect::<Result<Vec<_>, S3Error>>()?;
+    let parts =
+        root.children_named("Part").map(completed_part).collect::<Result<Vec<_>, S3Error>>()?;
     if parts.is_empty() || parts.len() > PARTS_MAX as usize || parts.len() != root.children.len() {
         return Err(root.needs(&format!("1 to {PARTS_MAX} Part elements and nothing else")));
     }
@@ -374,18 +398,20 @@ fn completed_parts(body: &[u8]) -> Result<Vec<CompletedPart>, S3Error> {
 }
 
 fn completed_part(element: &Element) -> Result<CompletedPart, S3Error> {
-    let part =
-        part_number(element.child_text("PartNumber").ok_or_else(|| element.needs("PartNumber"))?.trim())?;
+    let part = part_number(
+        element.child_text("PartNumber").ok_or_else(|| element.needs("PartNumber"))?.trim(),
+    )?;
     let etag = element.child_text("ETag").ok_or_else(|| element.needs("ETag"))?;
     let mut checksum = None;
     for algorithm in ChecksumAlgorithm::ALL {
         let Some(text) = element.child_text(checksum::element(algorithm)) else { continue };
-        let parsed = parse_checksum(algorithm, text, Some(ChecksumKind::FullObject)).ok_or_else(|| {
-            S3Error::invalid_request(format!(
-                "Value for {} of part {part} is invalid.",
-                checksum::element(algorithm)
-            ))
-        })?;
+        let parsed =
+            parse_checksum(algorithm, text, Some(ChecksumKind::FullObject)).ok_or_else(|| {
+                S3Error::invalid_request(format!(
+                    "Value for {} of part {part} is invalid.",
+                    checksum::element(algorithm)
+                ))
+            })?;
         if checksum.replace(parsed).is_some() {
             return Err(element.needs("at most one checksum"));
         }
@@ -426,7 +452,10 @@ mod tests {
     use super::*;
 
     fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
-        pairs.iter().map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap())).collect()
+        pairs
+            .iter()
+            .map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()))
+            .collect()
     }
 
     #[test]
@@ -446,9 +475,15 @@ mod tests {
             (None, Some("COMPOSITE"), Err("InvalidRequest")),
         ] {
             let pairs = [("x-amz-checksum-algorithm", algorithm), ("x-amz-checksum-type", kind)];
-            let given: Vec<_> =
-                pairs.iter().filter_map(|(name, value)| value.map(|value| (*name, value))).collect();
-            assert_eq!(checksum_wish(&headers(&given)).map_err(|error| error.code), expected, "{given:?}");
+            let given: Vec<_> = pairs
+                .iter()
+                .filter_map(|(name, value)| value.map(|value| (*name, value)))
+                .collect();
+            assert_eq!(
+                checksum_wish(&headers(&given)).map_err(|error| error.code),
+                expected,
+                "{given:?}"
+            );
         }
     }
 
@@ -459,13 +494,17 @@ mod tests {
     #[test]
     fn complete_bodies() {
         let part = |number: &str| {
-            format!("<Part><PartNumber>{number}</PartNumber><ETag>\"{}\"</ETag></Part>", "ab".repeat(16))
+            format!(
+                "<Part><PartNumber>{number}</PartNumber><ETag>\"{}\"</ETag></Part>",
+                "ab".repeat(16)
+            )
         };
-        let body = |inner: &str| format!("<CompleteMultipartUpload>{inner}</CompleteMultipartUpload>");
+        let body =
+            |inner: &str| format!("<CompleteMultipartUpload>{inner}</CompleteMultipartUpload>");
         let read = parts(&body(&format!("{} {}", part("1"), part("10000")))).unwrap();
         assert_eq!((read.len(), read[1].part, read[0].etag.is_some()), (2, 10000, true));
-        let odd =
-            "<Part><ETag>x</ETag><PartNumber>1</PartNumber><ChecksumCRC32>AAAAAA==</ChecksumCRC32></Part>";
+        let odd = "<Part><ETag>x</ETag><PartNumber>1</PartNumber>\
+                   <ChecksumCRC32>AAAAAA==</ChecksumCRC32></Part>";
         let read = parts(&body(odd)).unwrap();
         assert_eq!((read[0].etag, read[0].checksum.is_some()), (None, true));
         for (text, code) in [
@@ -481,7 +520,8 @@ mod tests {
             (body(&format!("{}{}", part("1"), part("1"))), "InvalidPartOrder"),
             (
                 body(
-                    "<Part><PartNumber>1</PartNumber><ETag>x</ETag><ChecksumSHA1>AA==</ChecksumSHA1></Part>",
+                    "<Part><PartNumber>1</PartNumber><ETag>x</ETag>\
+                     <ChecksumSHA1>AA==</ChecksumSHA1></Part>",
                 ),
                 "InvalidRequest",
             ),

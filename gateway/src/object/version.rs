@@ -13,7 +13,10 @@ use crate::protocol::response::{http_date, set};
 pub(crate) const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
 
 /// Returns the version in the request's query. None: the current one.
-pub(crate) fn named(context: &RequestContext, bucket: &Bucket) -> Result<Option<VersionName>, S3Error> {
+pub(crate) fn named(
+    context: &RequestContext,
+    bucket: &Bucket,
+) -> Result<Option<VersionName>, S3Error> {
     version_name(context.arguments.version_id.as_deref(), &bucket.info.settings)
 }
 
@@ -43,7 +46,8 @@ pub(crate) fn refusal(
     let key = context.key().map_or("", |key| key.as_str());
     match error {
         CallError::Rejected(Rejection::IsDeleteMarker(marker)) => {
-            let is_named = context.arguments.version_id.is_some() || if_deleted == IfDeleted::NotAllowed;
+            let is_named =
+                context.arguments.version_id.is_some() || if_deleted == IfDeleted::NotAllowed;
             marker_refusal(context, bucket, key, &marker, is_named).into()
         }
         CallError::Rejected(Rejection::NoSuchVersion) => {

@@ -1,4 +1,5 @@
-//! Access control lists (ACLs) as clients write and read them: canned ones, grants in headers, and XML.
+//! Access control lists (ACLs) as clients write and read them: canned ones, grants in headers, and
+//! XML.
 //!
 //! ```text
 //!   headers or XML --> Draft --(the caller looks its users up)--> NewAcl --(owner)--> Acl, which is stored
@@ -41,9 +42,10 @@ const GROUPS: [(&str, Grantee); 3] = [
 
 /// The canonical id of the user who owns what anonymous clients write, as on AWS.
 pub(crate) const ANONYMOUS_ID: &str = "65a011a29cdf8ec533ec3d1ccaae921c";
-/// The canonical id of the service that starts virtual machines. `aws-exec-read` is for it. No request comes
-/// from it.
-pub(crate) const MACHINES_ID: &str = "6aa5a366c34c1cbe25dc49211496e913e0351eb0e8c37aa3477e40942ec6b97c";
+/// The canonical id of the service that starts virtual machines. `aws-exec-read` is for it. No
+/// request comes from it.
+pub(crate) const MACHINES_ID: &str =
+    "6aa5a366c34c1cbe25dc49211496e913e0351eb0e8c37aa3477e40942ec6b97c";
 
 /// An ACL with a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +91,9 @@ impl Draft {
         let Self::Grants(grants) = self else { return Vec::new() };
         let text = |named: &Named| match named {
             Named::User(UserName::Email(email), _) => format!("emailAddress={email}"),
-            Named::User(UserName::Id(UserId(id)) | UserName::DisplayName(id), _) => format!("id={id}"),
+            Named::User(UserName::Id(UserId(id)) | UserName::DisplayName(id), _) => {
+                format!("id={id}")
+            }
             Named::Group(group) => format!("uri={}", group_uri(group)),
         };
         let list = |(_, wanted): (&str, Permission)| {
@@ -136,13 +140,20 @@ impl NewAcl {
             }
             Canned::AuthenticatedRead => vec![(Grantee::AuthenticatedUsers, Permission::Read)],
             Canned::AwsExecRead => vec![(Grantee::User(MACHINES_ID.to_owned()), Permission::Read)],
-            Canned::BucketOwnerRead | Canned::BucketOwnerFullControl if owner == bucket_owner => vec![],
-            Canned::BucketOwnerRead => vec![(Grantee::User(bucket_owner.0.clone()), Permission::Read)],
+            Canned::BucketOwnerRead | Canned::BucketOwnerFullControl if owner == bucket_owner => {
+                vec![]
+            }
+            Canned::BucketOwnerRead => {
+                vec![(Grantee::User(bucket_owner.0.clone()), Permission::Read)]
+            }
             Canned::BucketOwnerFullControl => {
                 vec![(Grantee::User(bucket_owner.0.clone()), Permission::FullControl)]
             }
             Canned::LogDeliveryWrite => {
-                vec![(Grantee::LogDelivery, Permission::Write), (Grantee::LogDelivery, Permission::ReadAcp)]
+                vec![
+                    (Grantee::LogDelivery, Permission::Write),
+                    (Grantee::LogDelivery, Permission::ReadAcp),
+                ]
             }
         };
         if others.is_empty() {
@@ -197,10 +208,12 @@ fn read_grantees(header: &'static str, text: &str) -> Result<Vec<Named>, S3Error
         character == ',' && !is_quoted
     });
     let read = |piece: &str| {
-        let malformed = || S3Error::invalid_argument("Argument format not recognized", header, piece);
+        let malformed =
+            || S3Error::invalid_argument("Argument format not recognized", header, piece);
         let (name, value) = piece.split_once('=').ok_or_else(malformed)?;
         let value = value.trim();
-        let value = value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value);
+        let value =
+            value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value);
         match name.trim().to_ascii_lowercase().as_str() {
             "id" => Ok(Named::User(UserName::Id(UserId(value.to_owned())), "id")),
             "emailaddress" => Ok(Named::User(UserName::Email(value.to_owned()), "emailAddress")),
@@ -226,7 +239,10 @@ fn check_count(count: usize) -> Result<(), S3Error> {
     if count <= GRANTS_MAX {
         return Ok(());
     }
-    Err(S3Error::bad_request("MalformedACLError", format!("An ACL can have at most {GRANTS_MAX} grants.")))
+    Err(S3Error::bad_request(
+        "MalformedACLError",
+        format!("An ACL can have at most {GRANTS_MAX} grants."),
+    ))
 }
 
 /// The refusal of a user that does not exist.
@@ -249,7 +265,9 @@ pub(crate) fn read(body: &[u8]) -> Result<(UserId, Draft), S3Error> {
     let root = xml::read(body, ROOT, ELEMENTS_MAX).map_err(malformed)?;
     let owner = root.child("Owner").and_then(|owner| owner.child_text("ID"));
     let owner = owner.ok_or_else(|| malformed(root.needs("an Owner with an ID")))?;
-    let list = root.child("AccessControlList").ok_or_else(|| malformed(root.needs("AccessControlList")))?;
+    let list = root
+        .child("AccessControlList")
+        .ok_or_else(|| malformed(root.needs("AccessControlList")))?;
     let grants = read_grants(list).map_err(|refusal| match refusal.code {
         "MalformedXML" => malformed(refusal),
         _ => refusal,
@@ -270,8 +288,9 @@ pub(crate) fn read_grants(list: &Element) -> Result<Vec<(Named, Permission)>, S3
         })?;
         let grantee = grant.child("Grantee").ok_or_else(|| grant.needs("Grantee"))?;
         grants.push((
-            read_grantee(grantee)?
-                .ok_or_else(|| grantee.needs("the ID, URI or EmailAddress that its xsi:type names"))?,
+            read_grantee(grantee)?.ok_or_else(|| {
+                grantee.needs("the ID, URI or EmailAddress that its xsi:type names")
+            })?,
             permission,
         ));
     }
@@ -282,9 +301,8 @@ pub(crate) fn read_grants(list: &Element) -> Result<Vec<(Named, Permission)>, S3
 fn read_grantee(grantee: &Element) -> Result<Option<Named>, S3Error> {
     let text = |name| grantee.child_text(name).map(str::trim);
     Ok(match grantee.kind.as_deref() {
-        Some("CanonicalUser") => {
-            text("ID").map(|id| Named::User(UserName::Id(UserId(id.to_owned())), "CanonicalUser/ID"))
-        }
+        Some("CanonicalUser") => text("ID")
+            .map(|id| Named::User(UserName::Id(UserId(id.to_owned())), "CanonicalUser/ID")),
         Some("AmazonCustomerByEmail") => text("EmailAddress").map(|email| {
             Named::User(UserName::Email(email.to_owned()), "AmazonCustomerByEmail/EmailAddress")
         }),
@@ -339,7 +357,12 @@ pub(crate) fn write_grant(xml: &mut XmlWriter, grantee: &Named, permission: Perm
     }
 }
 
-fn write(xml: &mut XmlWriter, kind: &str, texts: [Option<(&str, &str)>; 2], permission: Permission) {
+fn write(
+    xml: &mut XmlWriter,
+    kind: &str,
+    texts: [Option<(&str, &str)>; 2],
+    permission: Permission,
+) {
     xml.open("Grant");
     xml.raw("<Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"");
     xml.raw(kind);
@@ -348,7 +371,8 @@ fn write(xml: &mut XmlWriter, kind: &str, texts: [Option<(&str, &str)>; 2], perm
         xml.text(name, text);
     }
     xml.close("Grantee");
-    let name = PERMISSIONS.iter().find(|(_, known)| *known == permission).map_or("", |(name, _)| name);
+    let name =
+        PERMISSIONS.iter().find(|(_, known)| *known == permission).map_or("", |(name, _)| name);
     xml.text("Permission", name);
     xml.close("Grant");
 }
@@ -369,8 +393,8 @@ pub(crate) fn parse_ownership(name: &str) -> Option<Ownership> {
     OWNERSHIPS.iter().find(|(known, _)| *known == name).map(|(_, ownership)| *ownership)
 }
 
-/// The refusal of an ACL on a bucket that has none, when the bucket is created or its ownership controls are
-/// set.
+/// The refusal of an ACL on a bucket that has none, when the bucket is created or its ownership
+/// controls are set.
 pub(crate) fn not_with_ownership() -> S3Error {
     S3Error::bad_request(
         "InvalidBucketAclWithObjectOwnership",
@@ -385,7 +409,9 @@ mod tests {
     use super::*;
 
     fn of(pairs: &[(&'static str, &str)]) -> Result<Option<Draft>, (&'static str, String)> {
-        let pairs = pairs.iter().map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()));
+        let pairs = pairs
+            .iter()
+            .map(|(name, value)| (HeaderName::from_static(name), value.parse().unwrap()));
         of_headers(&pairs.collect())
             .map_err(|error| (error.code, error.details.last().cloned().unwrap_or_default().1))
     }
@@ -397,8 +423,12 @@ mod tests {
     #[test]
     fn headers_name_an_acl_or_its_grants() {
         assert_eq!(of(&[("content-type", "x")]), Ok(None));
-        assert_eq!(of(&[("x-amz-acl", "public-read")]), Ok(Some(Draft::Canned(Canned::PublicRead))));
-        let read = r#"id="a,b", uri="http://acs.amazonaws.com/groups/global/AllUsers",emailAddress=c@d"#;
+        assert_eq!(
+            of(&[("x-amz-acl", "public-read")]),
+            Ok(Some(Draft::Canned(Canned::PublicRead)))
+        );
+        let read =
+            r#"id="a,b", uri="http://acs.amazonaws.com/groups/global/AllUsers",emailAddress=c@d"#;
         let email = Named::User(UserName::Email("c@d".to_owned()), "emailAddress");
         let expected = vec![
             (user("a,b", "id"), Permission::Read),
@@ -416,7 +446,11 @@ mod tests {
             (&[("x-amz-grant-write", r#"fakekey="1234""#)], "InvalidArgument", r#"fakekey="1234""#),
             (&[("x-amz-grant-write", "")], "InvalidArgument", "x-amz-grant-write"),
             (&[("x-amz-grant-write", r#"uri="http://x""#)], "InvalidArgument", "http://x"),
-            (&[("x-amz-grant-write", "id=a"), ("x-amz-grant-read", &many(100))], "MalformedACLError", ""),
+            (
+                &[("x-amz-grant-write", "id=a"), ("x-amz-grant-read", &many(100))],
+                "MalformedACLError",
+                "",
+            ),
         ] {
             assert_eq!(of(pairs), Err((code, detail.to_owned())), "{pairs:?}");
         }
@@ -433,7 +467,10 @@ mod tests {
         let to_owner = |permission| Some(vec![(Grantee::User("owner".to_owned()), permission)]);
         for (canned, expected) in [
             (Canned::Private, None),
-            (Canned::AuthenticatedRead, Some(vec![(Grantee::AuthenticatedUsers, Permission::Read)])),
+            (
+                Canned::AuthenticatedRead,
+                Some(vec![(Grantee::AuthenticatedUsers, Permission::Read)]),
+            ),
             (Canned::BucketOwnerRead, to_owner(Permission::Read)),
             (Canned::BucketOwnerFullControl, to_owner(Permission::FullControl)),
         ] {
@@ -479,7 +516,8 @@ mod tests {
             assert_eq!(read(body.as_bytes()).unwrap_err().code, code, "{body}");
         }
         let grant = |body: &str| {
-            body[body.find("<Grant>").unwrap()..body.find("</AccessControlList>").unwrap()].to_owned()
+            body[body.find("<Grant>").unwrap()..body.find("</AccessControlList>").unwrap()]
+                .to_owned()
         };
         let one = policy(user, "READ");
         let many = |count: usize| one.replace(&grant(&one), &grant(&one).repeat(count));

@@ -1,4 +1,5 @@
-//! The arguments of an operation: all values of a request's head that permission can depend on, parsed once.
+//! The arguments of an operation: all values of a request's head that permission can depend on,
+//! parsed once.
 //!
 //! ```text
 //!   headers, query or form --(the route's list)--> Arguments --+--> the authorizer
@@ -6,11 +7,13 @@
 //! ```
 //!
 //! Invariants:
-//! * The authorizer and the handler read the same [`Arguments`]. The parsers of their headers are private to `protocol`.
-//! * A value that the route does not list is not read, so it can neither fulfil a condition nor have an effect.
+//! * The authorizer and the handler read the same [`Arguments`]. The parsers of their headers are
+//!   private to `protocol`.
+//! * A value that the route does not list is not read, so it can neither fulfil a condition nor
+//!   have an effect.
 //!
-//! Not here: values that no rule can refer to, such as ranges and checksums (their handlers read them), and values in a
-//! body (see `RequestContext::sets`).
+//! Not here: values that no rule can refer to, such as ranges and checksums (their handlers read
+//! them), and values in a body (see `RequestContext::sets`).
 
 use auth::{Listing, Writing};
 use http::HeaderMap;
@@ -55,7 +58,8 @@ pub(crate) enum Argument {
     Redirect,
     /// `x-amz-copy-source`.
     CopySource,
-    /// `x-amz-metadata-directive` and `x-amz-tagging-directive`, with `x-amz-tagging` if the tags are replaced.
+    /// `x-amz-metadata-directive` and `x-amz-tagging-directive`, with `x-amz-tagging` if the tags
+    /// are replaced.
     Directives,
 }
 
@@ -71,7 +75,8 @@ pub(crate) struct Arguments {
     pub(crate) condition: WriteCondition,
     pub(crate) bypasses_governance: bool,
     pub(crate) acl: Option<Draft>,
-    /// The tags, retention and legal hold of a new object. Its ACL depends on its owner, who is known at the commit.
+    /// The tags, retention and legal hold of a new object. Its ACL depends on its owner, who is
+    /// known at the commit.
     pub(crate) settings: KeySettings,
     pub(crate) storage_class: Option<StorageClass>,
     pub(crate) encryption: Option<Wish>,
@@ -88,9 +93,14 @@ pub(crate) struct Arguments {
 }
 
 impl Arguments {
-    /// Parses the listed arguments. An invalid one stays empty and makes [`Self::check`] fail, because a caller without
-    /// permission must be refused for that reason first.
-    pub(crate) fn parse(listed: &[Argument], headers: &HeaderMap, query: &Query, now_ms: UnixMs) -> Self {
+    /// Parses the listed arguments. An invalid one stays empty and makes [`Self::check`] fail,
+    /// because a caller without permission must be refused for that reason first.
+    pub(crate) fn parse(
+        listed: &[Argument],
+        headers: &HeaderMap,
+        query: &Query,
+        now_ms: UnixMs,
+    ) -> Self {
         let mut arguments = Self::default();
         for argument in listed {
             if let Err(error) = arguments.read(*argument, headers, query, now_ms) {
@@ -124,7 +134,8 @@ impl Arguments {
             Argument::Condition => self.condition = write_condition(headers)?,
             Argument::Bypass => {
                 let given = text(headers, "x-amz-bypass-governance-retention");
-                self.bypasses_governance = given.is_some_and(|text| text.trim().eq_ignore_ascii_case("true"));
+                self.bypasses_governance =
+                    given.is_some_and(|text| text.trim().eq_ignore_ascii_case("true"));
             }
             Argument::Acl => {
                 self.acl = acl::of_headers(headers)?;
@@ -132,7 +143,8 @@ impl Arguments {
             }
             Argument::Tags => self.settings.tags = tags::of_headers(headers)?,
             Argument::Lock => {
-                (self.settings.retention, self.settings.legal_hold) = lock::of_headers(headers, now_ms)?;
+                (self.settings.retention, self.settings.legal_hold) =
+                    lock::of_headers(headers, now_ms)?;
             }
             Argument::Class => self.storage_class = headers::storage_class(headers)?,
             Argument::Encryption => {
@@ -141,11 +153,13 @@ impl Arguments {
             }
             Argument::Redirect => self.redirect = headers::redirect(headers)?,
             Argument::CopySource => {
-                self.copy_source = text(headers, COPY_SOURCE_HEADER).map(CopySource::parse).transpose()?;
+                self.copy_source =
+                    text(headers, COPY_SOURCE_HEADER).map(CopySource::parse).transpose()?;
             }
             Argument::Directives => {
                 self.replaces_metadata = replaces(headers, "x-amz-metadata-directive", "metadata")?;
-                self.replaces_tags = replaces(headers, "x-amz-tagging-directive", "tagging")? == Some(true);
+                self.replaces_tags =
+                    replaces(headers, "x-amz-tagging-directive", "tagging")? == Some(true);
                 if self.replaces_tags {
                     self.read(Argument::Tags, headers, query, now_ms)?;
                 }
@@ -194,6 +208,8 @@ fn replaces(headers: &HeaderMap, name: &str, what: &str) -> Result<Option<bool>,
         None => Ok(None),
         Some("COPY") => Ok(Some(false)),
         Some("REPLACE") => Ok(Some(true)),
-        Some(other) => Err(S3Error::invalid_argument(format!("Unknown {what} directive."), name, other)),
+        Some(other) => {
+            Err(S3Error::invalid_argument(format!("Unknown {what} directive."), name, other))
+        }
     }
 }

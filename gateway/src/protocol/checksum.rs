@@ -1,5 +1,5 @@
-//! Content-MD5 and `x-amz-checksum-*`: what the head or trailer claims about a body, and digests of small
-//! bodies.
+//! Content-MD5 and `x-amz-checksum-*`: what the head or trailer claims about a body, and digests of
+//! small bodies.
 //!
 //! Invariants:
 //! * A request claims at most one checksum algorithm. It may send a Content-MD5 as well.
@@ -21,7 +21,8 @@ use crate::protocol::response::set;
 /// The prefix of all checksum headers, also those of algorithms that we do not support.
 const UNKNOWN_PREFIX: &str = "x-amz-checksum-";
 /// Headers with that prefix that do not hold a checksum.
-const NOT_VALUES: [&str; 3] = ["x-amz-checksum-algorithm", "x-amz-checksum-type", "x-amz-checksum-mode"];
+const NOT_VALUES: [&str; 3] =
+    ["x-amz-checksum-algorithm", "x-amz-checksum-type", "x-amz-checksum-mode"];
 
 /// Where the claimed checksum is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,15 +47,18 @@ pub(crate) struct Claims {
 impl Claims {
     /// Reads and checks the headers.
     pub(crate) fn of(headers: &HeaderMap) -> Result<Self, S3Error> {
-        let md5 = headers.get("content-md5").map(|value| content_md5(value.as_bytes())).transpose()?;
+        let md5 =
+            headers.get("content-md5").map(|value| content_md5(value.as_bytes())).transpose()?;
         let mut checksum = None;
-        let mut claim =
-            |algorithm: ChecksumAlgorithm, value: ClaimedValue| match checksum.replace((algorithm, value)) {
-                None => Ok(()),
-                Some(_) => Err(S3Error::invalid_request(
-                    "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.",
-                )),
-            };
+        let mut claim = |algorithm: ChecksumAlgorithm, value: ClaimedValue| match checksum
+            .replace((algorithm, value))
+        {
+            None => Ok(()),
+            Some(_) => Err(S3Error::invalid_request(
+                "Expecting a single x-amz-checksum- header. Multiple checksum Types are not \
+                 allowed.",
+            )),
+        };
         for (name, value) in headers {
             let name = name.as_str();
             if !name.starts_with(UNKNOWN_PREFIX) || NOT_VALUES.contains(&name) {
@@ -66,7 +70,12 @@ impl Claims {
             claim(algorithm, ClaimedValue::Header(value))?;
         }
         for value in headers.get_all("x-amz-trailer") {
-            for name in value.to_str().unwrap_or("").split(',').map(str::trim).filter(|name| !name.is_empty())
+            for name in value
+                .to_str()
+                .unwrap_or("")
+                .split(',')
+                .map(str::trim)
+                .filter(|name| !name.is_empty())
             {
                 let name = name.to_ascii_lowercase();
                 if name.starts_with(UNKNOWN_PREFIX) {
@@ -74,7 +83,8 @@ impl Claims {
                 }
             }
         }
-        let named = headers.get("x-amz-sdk-checksum-algorithm").and_then(|value| value.to_str().ok());
+        let named =
+            headers.get("x-amz-sdk-checksum-algorithm").and_then(|value| value.to_str().ok());
         if let Some(named) = named {
             let named = parse_algorithm(named)?;
             match &checksum {
@@ -133,16 +143,26 @@ pub(crate) fn check_checksum(
             let trailer = trailer.ok_or_else(|| {
                 S3Error::bad_request(
                     "MalformedTrailerError",
-                    "The request contained trailing data that was not well-formed or did not conform to our published schema.",
+                    "The request contained trailing data that was not well-formed or did not \
+                     conform to our published schema.",
                 )
             })?;
-            ("trailer", decode(algorithm, &trailer.value).ok_or_else(|| invalid_value(algorithm.header()))?)
+            (
+                "trailer",
+                decode(algorithm, &trailer.value)
+                    .ok_or_else(|| invalid_value(algorithm.header()))?,
+            )
         }
     };
     if value == computed {
         return Ok(());
     }
-    Err(S3Error::bad_digest(algorithm.name(), place, &STANDARD.encode(value), &STANDARD.encode(computed)))
+    Err(S3Error::bad_digest(
+        algorithm.name(),
+        place,
+        &STANDARD.encode(value),
+        &STANDARD.encode(computed),
+    ))
 }
 
 fn algorithm_of_header(name: &str) -> Result<ChecksumAlgorithm, S3Error> {
@@ -153,14 +173,16 @@ fn algorithm_of_header(name: &str) -> Result<ChecksumAlgorithm, S3Error> {
 pub(crate) fn parse_algorithm(name: &str) -> Result<ChecksumAlgorithm, S3Error> {
     ChecksumAlgorithm::from_name(name).ok_or_else(|| {
         S3Error::invalid_request(format!(
-            "Checksum algorithm provided is unsupported. Please try again with any of the valid types: [CRC32, CRC32C, CRC64NVME, SHA1, SHA256, SHA512, MD5, XXHASH64, XXHASH3, XXHASH128], not {:?}",
+            "Checksum algorithm provided is unsupported. Please try again with any of the valid \
+             types: [CRC32, CRC32C, CRC64NVME, SHA1, SHA256, SHA512, MD5, XXHASH64, XXHASH3, \
+             XXHASH128], not {:?}",
             crate::protocol::error::clip(name)
         ))
     })
 }
 
-/// The error for a value that is not a checksum of its algorithm. It is not BadDigest, because SDKs take that
-/// for a transmission error and send the body again.
+/// The error for a value that is not a checksum of its algorithm. It is not BadDigest, because SDKs
+/// take that for a transmission error and send the body again.
 pub(crate) fn invalid_value(header: &str) -> S3Error {
     S3Error::invalid_request(format!("Value for {header} header is invalid."))
 }
@@ -171,14 +193,18 @@ pub(crate) fn content_md5(value: &[u8]) -> Result<[u8; 16], S3Error> {
     STANDARD.decode(value.trim_ascii()).ok().and_then(|md5| md5.try_into().ok()).ok_or_else(refuse)
 }
 
-/// Decodes a checksum from base64. Returns None if it is malformed or has the wrong length for the algorithm.
+/// Decodes a checksum from base64. Returns None if it is malformed or has the wrong length for the
+/// algorithm.
 pub(crate) fn decode(algorithm: ChecksumAlgorithm, text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text.trim()).ok().filter(|value| value.len() == algorithm.value_bytes())
 }
 
-/// Returns the checksum to show in the answer to a write: the one of `algorithm`, or CRC64NVME without one,
-/// as in S3.
-pub(crate) fn answered(checksums: Vec<Checksum>, algorithm: Option<ChecksumAlgorithm>) -> Option<Checksum> {
+/// Returns the checksum to show in the answer to a write: the one of `algorithm`, or CRC64NVME
+/// without one, as in S3.
+pub(crate) fn answered(
+    checksums: Vec<Checksum>,
+    algorithm: Option<ChecksumAlgorithm>,
+) -> Option<Checksum> {
     let algorithm = algorithm.unwrap_or(ChecksumAlgorithm::Crc64Nvme);
     checksums.into_iter().find(|checksum| checksum.algorithm == algorithm)
 }
@@ -199,7 +225,8 @@ pub(crate) const fn element(algorithm: ChecksumAlgorithm) -> &'static str {
     }
 }
 
-/// Formats the checksum of an object with `parts` parts as S3 does: a composite one ends with `-parts`.
+/// Formats the checksum of an object with `parts` parts as S3 does: a composite one ends with
+/// `-parts`.
 pub(crate) fn printed(checksum: &Checksum, parts: u32) -> String {
     let text = encode(checksum);
     match checksum.kind {
@@ -243,10 +270,15 @@ mod tests {
 
     #[test]
     fn claims_are_read_and_refused() {
-        let found =
-            claims(&[("x-amz-checksum-crc32", "AAAAAA=="), ("x-amz-sdk-checksum-algorithm", "CRC32")])
-                .unwrap();
-        assert_eq!(found.checksum, Some((ChecksumAlgorithm::Crc32, ClaimedValue::Header(vec![0; 4]))));
+        let found = claims(&[
+            ("x-amz-checksum-crc32", "AAAAAA=="),
+            ("x-amz-sdk-checksum-algorithm", "CRC32"),
+        ])
+        .unwrap();
+        assert_eq!(
+            found.checksum,
+            Some((ChecksumAlgorithm::Crc32, ClaimedValue::Header(vec![0; 4])))
+        );
         assert!(found.has_digest());
         let found = claims(&[("x-amz-trailer", "x-amz-checksum-crc64nvme")]).unwrap();
         assert_eq!(found.checksum, Some((ChecksumAlgorithm::Crc64Nvme, ClaimedValue::Trailer)));

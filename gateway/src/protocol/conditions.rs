@@ -1,7 +1,7 @@
 //! The `If-Match` and `If-None-Match` headers of writes.
 //!
-//! Not here: the conditions of reads (see `read_conditions`). OM checks the conditions of writes when it
-//! commits.
+//! Not here: the conditions of reads (see `read_conditions`). OM checks the conditions of writes
+//! when it commits.
 
 use http::HeaderMap;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
@@ -10,8 +10,8 @@ use wire::om::WriteCondition;
 
 use crate::protocol::error::S3Error;
 
-/// An ETag that no object has. It replaces an `If-Match` value that is not a valid ETag, so that OM can still
-/// answer differently for a missing key and for one that does not match.
+/// An ETag that no object has. It replaces an `If-Match` value that is not a valid ETag, so that OM
+/// can still answer differently for a missing key and for one that does not match.
 const NO_ETAG: Etag = Etag { md5: [0; 16], parts: u32::MAX };
 /// A condition that never holds.
 pub(crate) const NEVER: WriteCondition = WriteCondition::IfMatch(NO_ETAG);
@@ -76,7 +76,10 @@ mod tests {
         assert_eq!(condition(&[]), Ok(WriteCondition::None));
         assert_eq!(condition(&[("if-none-match", "*")]), Ok(WriteCondition::IfAbsent));
         assert_eq!(condition(&[("if-match", "*")]), Ok(WriteCondition::IfPresent));
-        assert_eq!(condition(&[("if-match", etag)]), Ok(WriteCondition::IfMatch(Etag::parse(etag).unwrap())));
+        assert_eq!(
+            condition(&[("if-match", etag)]),
+            Ok(WriteCondition::IfMatch(Etag::parse(etag).unwrap()))
+        );
         assert_eq!(condition(&[("if-match", "\"ABCORZ\"")]), Ok(WriteCondition::IfMatch(NO_ETAG)));
         assert_eq!(condition(&[("if-match", "*"), ("if-none-match", "*")]), Ok(NEVER));
 
@@ -87,6 +90,9 @@ mod tests {
         assert_eq!(condition(&[("if-none-match", &list)]), none_of(false));
         assert_eq!(condition(&[("if-none-match", &list), ("if-match", "*")]), none_of(true));
         assert_eq!(condition(&[("if-none-match", &list), ("if-match", etag)]), Ok(NEVER));
-        assert_eq!(condition(&[("if-none-match", &[etag; ETAGS_MAX + 1].join(","))]), Err("InvalidArgument"));
+        assert_eq!(
+            condition(&[("if-none-match", &[etag; ETAGS_MAX + 1].join(","))]),
+            Err("InvalidArgument")
+        );
     }
 }

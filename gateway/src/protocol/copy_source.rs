@@ -19,19 +19,20 @@ pub(crate) struct CopySource {
 }
 
 impl CopySource {
-    /// Reads `x-amz-copy-source`: `bucket/key`, with an optional leading slash and an optional `?versionId=`.
-    /// It is encoded once, like a query, so a `+` is a space.
+    /// Reads `x-amz-copy-source`: `bucket/key`, with an optional leading slash and an optional
+    /// `?versionId=`. It is encoded once, like a query, so a `+` is a space.
     pub(super) fn parse(text: &str) -> Result<Self, S3Error> {
         let refuse = |why: &str| S3Error::invalid_argument(why, COPY_SOURCE_HEADER, text);
         if text.starts_with("arn:") {
             return Err(S3Error::not_implemented("a copy from an access point"));
         }
-        // The signature covers the header with several blanks in a row folded into one, so it does not
-        // protect their number.
+        // The signature covers the header with several blanks in a row folded into one, so it does
+        // not protect their number.
         if text.contains('\t') || text.contains("  ") {
             return Err(refuse("Copy Source must be URL-encoded: write blanks as %20."));
         }
-        // Split off the version before decoding, because a key may contain an encoded question mark.
+        // Split off the version before decoding, because a key may contain an encoded question
+        // mark.
         let (path, version) = match text.split_once("?versionId=") {
             Some((path, version)) => (path, Some(version)),
             None => (text, None),
@@ -39,13 +40,18 @@ impl CopySource {
         let decoded = percent_decode_str(&path.replace('+', " ")).collect::<Vec<u8>>();
         let decoded = decoded.strip_prefix(b"/").unwrap_or(&decoded);
         let Some(slash) = decoded.iter().position(|byte| *byte == b'/') else {
-            return Err(refuse("Copy Source must mention the source bucket and key: sourcebucket/sourcekey"));
+            return Err(refuse(
+                "Copy Source must mention the source bucket and key: sourcebucket/sourcekey",
+            ));
         };
         let (bucket, key) = (&decoded[..slash], &decoded[slash + 1..]);
         if bucket.is_empty() || key.is_empty() {
-            return Err(refuse("Copy Source must mention the source bucket and key: sourcebucket/sourcekey"));
+            return Err(refuse(
+                "Copy Source must mention the source bucket and key: sourcebucket/sourcekey",
+            ));
         }
-        let bucket = std::str::from_utf8(bucket).map_err(|_| refuse("The source bucket is no text."))?;
+        let bucket =
+            std::str::from_utf8(bucket).map_err(|_| refuse("The source bucket is no text."))?;
         let key = KeyName::from_bytes(key)?;
         Ok(Self { bucket: BucketName::new(bucket)?, key, version: version.map(str::to_owned) })
     }
@@ -58,7 +64,9 @@ mod tests {
     #[test]
     fn sources_are_decoded_exactly_once() {
         let parse = |text| {
-            CopySource::parse(text).map(|source| source.key.as_str().to_owned()).map_err(|error| error.code)
+            CopySource::parse(text)
+                .map(|source| source.key.as_str().to_owned())
+                .map_err(|error| error.code)
         };
         assert_eq!(parse("bucket/key"), Ok("key".to_owned()));
         assert_eq!(parse("/bucket/a/b"), Ok("a/b".to_owned()));
@@ -67,7 +75,10 @@ mod tests {
         assert_eq!(parse("bucket/a+b%2B"), Ok("a b+".to_owned()));
         assert_eq!(parse("bucket/..%2F..?versionId=null"), Ok("../..".to_owned()));
         assert_eq!(parse("bucket/what%3FversionId=x"), Ok("what?versionId=x".to_owned()));
-        assert_eq!(CopySource::parse("bucket/k?versionId=abc").unwrap().version.as_deref(), Some("abc"));
+        assert_eq!(
+            CopySource::parse("bucket/k?versionId=abc").unwrap().version.as_deref(),
+            Some("abc")
+        );
         for bad in ["", "bucket", "bucket/", "/", "//key"] {
             assert_eq!(parse(bad), Err("InvalidArgument"), "{bad}");
         }

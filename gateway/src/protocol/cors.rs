@@ -14,7 +14,8 @@ use crate::protocol::xml::{Element, XmlWriter};
 
 /// Maximum number of rules, as on AWS.
 const RULES_MAX: usize = 100;
-/// Maximum number of headers that a preflight request may ask about, since each is compared with each pattern.
+/// Maximum number of headers that a preflight request may ask about, since each is compared with
+/// each pattern.
 const ASKED_HEADERS_MAX: usize = 100;
 const METHODS: [&str; 5] = ["GET", "PUT", "POST", "DELETE", "HEAD"];
 
@@ -58,7 +59,8 @@ fn read_rule(element: &Element) -> Result<Rule, S3Error> {
             "AllowedOrigin" => rule.origins.push(text),
             "ExposeHeader" => rule.expose.push(text),
             "MaxAgeSeconds" => {
-                rule.max_age_s = Some(text.trim().parse().map_err(|_| child.needs("a number of seconds"))?);
+                rule.max_age_s =
+                    Some(text.trim().parse().map_err(|_| child.needs("a number of seconds"))?);
             }
             _ => return Err(child.unexpected()),
         }
@@ -106,9 +108,11 @@ pub(crate) fn write(rules: &[Rule], xml: &mut XmlWriter) {
 }
 
 impl Question {
-    /// Sets the headers by which a browser lets the page go on. Returns whether a rule allows it. The first one counts.
+    /// Sets the headers by which a browser lets the page go on. Returns whether a rule allows it.
+    /// The first one counts.
     pub(crate) fn answer(&self, rules: &[Rule], headers: &mut HeaderMap) -> bool {
-        let Some((rule, origin)) = rules.iter().find_map(|rule| Some((rule, self.allowed_origin(rule)?)))
+        let Some((rule, origin)) =
+            rules.iter().find_map(|rule| Some((rule, self.allowed_origin(rule)?)))
         else {
             return false;
         };
@@ -138,7 +142,8 @@ impl Question {
             return None;
         }
         let origin = rule.origins.iter().find(|pattern| matcher(pattern)(&self.origin))?;
-        let patterns: Vec<String> = rule.headers.iter().map(|name| name.to_ascii_lowercase()).collect();
+        let patterns: Vec<String> =
+            rule.headers.iter().map(|name| name.to_ascii_lowercase()).collect();
         let matchers: Vec<_> = patterns.iter().map(|pattern| matcher(pattern)).collect();
         let is_allowed = |name: &String| matchers.iter().any(|matches| matches(name));
         self.headers.iter().all(is_allowed).then_some(origin)
@@ -163,12 +168,14 @@ mod tests {
 
     fn rules(inner: &str) -> Result<Vec<Rule>, &'static str> {
         let body = format!("<CORSConfiguration>{inner}</CORSConfiguration>");
-        read(&xml::read(body.as_bytes(), "CORSConfiguration", 1000).unwrap()).map_err(|error| error.code)
+        read(&xml::read(body.as_bytes(), "CORSConfiguration", 1000).unwrap())
+            .map_err(|error| error.code)
     }
 
     fn rule(origin: &str, more: &str) -> String {
         format!(
-            "<CORSRule><AllowedMethod>GET</AllowedMethod><AllowedOrigin>{origin}</AllowedOrigin>{more}</CORSRule>"
+            "<CORSRule><AllowedMethod>GET</AllowedMethod>\
+             <AllowedOrigin>{origin}</AllowedOrigin>{more}</CORSRule>"
         )
     }
 

@@ -1,8 +1,8 @@
-//! RFC 2047 encoded words, such as `=?UTF-8?Q?caf=C3=A9?=`. They carry non-ASCII text in `x-amz-meta-*`
-//! headers.
+//! RFC 2047 encoded words, such as `=?UTF-8?Q?caf=C3=A9?=`. They carry non-ASCII text in
+//! `x-amz-meta-*` headers.
 //!
-//! AWS decodes such words in requests and sends every value in ASCII, either unchanged or as one encoded
-//! word. So clients read the same value whatever character set they assume for headers.
+//! AWS decodes such words in requests and sends every value in ASCII, either unchanged or as one
+//! encoded word. So clients read the same value whatever character set they assume for headers.
 //!
 //! Not here: which headers use encoded words (see `headers`).
 
@@ -11,8 +11,8 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// Decodes the encoded words in a value. Blanks between two of them are dropped. A word stays unchanged if it
-/// is malformed or its character set is not UTF-8, ISO-8859-1 or ASCII.
+/// Decodes the encoded words in a value. Blanks between two of them are dropped. A word stays
+/// unchanged if it is malformed or its character set is not UTF-8, ISO-8859-1 or ASCII.
 pub(crate) fn decode(text: &str) -> Cow<'_, str> {
     if !text.contains("=?") {
         return text.into();
@@ -72,8 +72,8 @@ fn decode_q(text: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Encodes a value for a header. Printable ASCII stays unchanged. Other text becomes one encoded word, in
-/// base64 if at least half of it is not printable ASCII.
+/// Encodes a value for a header. Printable ASCII stays unchanged. Other text becomes one encoded
+/// word, in base64 if at least half of it is not printable ASCII.
 pub(crate) fn encode(text: &str) -> Cow<'_, str> {
     let is_plain = |character: &char| matches!(character, ' '..='~' | '\t');
     let plain = text.chars().filter(is_plain).count();
@@ -105,7 +105,10 @@ mod tests {
     #[test]
     fn values_are_written_as_by_aws() {
         for (text, written) in [
-            ("plain \t!\"#$%&'()*+,-./:;<=>?@[\\]^_`{|}~", "plain \t!\"#$%&'()*+,-./:;<=>?@[\\]^_`{|}~"),
+            (
+                "plain \t!\"#$%&'()*+,-./:;<=>?@[\\]^_`{|}~",
+                "plain \t!\"#$%&'()*+,-./:;<=>?@[\\]^_`{|}~",
+            ),
             ("\u{c4}M\u{c4}Z\u{d5}\u{d1} S3", "=?UTF-8?Q?=C3=84M=C3=84Z=C3=95=C3=91_S3?="),
             ("a_\u{2014}%2?.pdf", "=?UTF-8?Q?a=5F=E2=80=94%2=3F.pdf?="),
             ("\0\u{1}\u{2}\u{3}", "=?UTF-8?B?AAECAw==?="),

@@ -65,8 +65,8 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("").trim())
 }
 
-/// Whether a request says anything about encryption. Most do not, and one look over their headers is cheaper than a search for
-/// each name.
+/// Whether a request says anything about encryption. Most do not, and one look over their headers
+/// is cheaper than a search for each name.
 pub(crate) fn is_named(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name.as_str().contains("server-side-encryption"))
 }
@@ -80,16 +80,22 @@ pub(crate) fn customer_key(headers: &HeaderMap, of: KeyOf) -> Result<Option<Cust
     match algorithm {
         Some(ALGORITHM) => {}
         None => {
-            let message = "Requests specifying Server Side Encryption with Customer provided keys must provide a valid encryption algorithm.";
+            let message = "Requests specifying Server Side Encryption with Customer provided \
+                           keys must provide a valid encryption algorithm.";
             return Err(invalid(message, ""));
         }
         Some(other) => {
-            let message = "The Encryption request you specified is not valid. Supported value: AES256.";
-            return Err(S3Error { code: "InvalidEncryptionAlgorithmError", ..invalid(message, other) });
+            let message =
+                "The Encryption request you specified is not valid. Supported value: AES256.";
+            return Err(S3Error {
+                code: "InvalidEncryptionAlgorithmError",
+                ..invalid(message, other)
+            });
         }
     }
     let Some(key) = key else {
-        let message = "Requests specifying Server Side Encryption with Customer provided keys must provide an appropriate secret key.";
+        let message = "Requests specifying Server Side Encryption with Customer provided keys \
+                       must provide an appropriate secret key.";
         return Err(invalid(message, ""));
     };
     let key: Option<[u8; 32]> = decode(key);
@@ -97,7 +103,8 @@ pub(crate) fn customer_key(headers: &HeaderMap, of: KeyOf) -> Result<Option<Cust
         return Err(invalid("The secret key was invalid for the specified algorithm.", ""));
     };
     if decode::<16>(md5) != Some(Md5::digest(key).into()) {
-        let message = "The calculated MD5 hash of the key did not match the hash that was provided.";
+        let message =
+            "The calculated MD5 hash of the key did not match the hash that was provided.";
         return Err(invalid(message, ""));
     }
     Ok(Some(CustomerKey(key)))
@@ -108,7 +115,8 @@ fn decode<const LENGTH: usize>(text: &str) -> Option<[u8; LENGTH]> {
     base64::engine::general_purpose::STANDARD.decode(text).ok()?.try_into().ok()
 }
 
-/// Whether a customer key came without its MD5. AWS treats it as a wrong key when an object is read.
+/// Whether a customer key came without its MD5. AWS treats it as a wrong key when an object is
+/// read.
 pub(crate) fn lacks_key_md5(headers: &HeaderMap, of: KeyOf) -> bool {
     let [algorithm, key, md5] = of.headers().map(|name| headers.contains_key(name));
     algorithm && key && !md5
@@ -134,7 +142,8 @@ impl Wish {
         let customer_key = customer_key(headers, KeyOf::Target)?;
         let (method, key) = (text(headers, SSE), text(headers, KMS_KEY));
         if customer_key.is_some() && (method.is_some() || key.is_some()) {
-            let message = "Server Side Encryption with Customer provided key is incompatible with the encryption method specified";
+            let message = "Server Side Encryption with Customer provided key is incompatible \
+                           with the encryption method specified";
             return Err(invalid(message, method.unwrap_or("")));
         }
         if headers.contains_key(CONTEXT) {
@@ -145,12 +154,15 @@ impl Wish {
         match method {
             Some(KMS) => Ok(Some(Self::named(key, has_bucket_key))),
             _ if key.is_some() => {
-                let message = "Server Side Encryption with AWS KMS managed key requires HTTP header x-amz-server-side-encryption : aws:kms";
+                let message = "Server Side Encryption with AWS KMS managed key requires HTTP \
+                               header x-amz-server-side-encryption : aws:kms";
                 Err(invalid(message, method.unwrap_or("")))
             }
             None => Ok(customer_key.map(Self::Customer)),
             Some(ALGORITHM) => Ok(Some(Self::Cluster)),
-            Some("aws:kms:dsse" | "aws:fsx") => Err(S3Error::not_implemented("this method of encryption")),
+            Some("aws:kms:dsse" | "aws:fsx") => {
+                Err(S3Error::not_implemented("this method of encryption"))
+            }
             Some(other) => Err(invalid("The encryption method specified is not supported", other)),
         }
     }
@@ -178,37 +190,43 @@ impl Wish {
         if rule.children.iter().any(|child| child.name == "BlockedEncryptionTypes") {
             return Err(S3Error::not_implemented("BlockedEncryptionTypes"));
         }
-        if rule.name != "Rule" || !rule.children.iter().all(|child| known.contains(&child.name.as_str())) {
-            return Err(
-                root.needs("a Rule with only ApplyServerSideEncryptionByDefault and BucketKeyEnabled")
-            );
+        if rule.name != "Rule"
+            || !rule.children.iter().all(|child| known.contains(&child.name.as_str()))
+        {
+            return Err(root.needs(
+                "a Rule with only ApplyServerSideEncryptionByDefault and BucketKeyEnabled",
+            ));
         }
         let has_bucket_key = match rule.child_text("BucketKeyEnabled").map(str::trim) {
             None | Some("false") => false,
             Some("true") => true,
-            Some(_) => return Err(S3Error::malformed_xml("BucketKeyEnabled must be true or false")),
+            Some(_) => {
+                return Err(S3Error::malformed_xml("BucketKeyEnabled must be true or false"));
+            }
         };
         let Some(default) = rule.child("ApplyServerSideEncryptionByDefault") else {
             return Ok(Self::Cluster);
         };
         let is_alone = |parent: &Element, known: &[&str]| {
-            let count = |name: &str| parent.children.iter().filter(|child| child.name == name).count();
+            let count =
+                |name: &str| parent.children.iter().filter(|child| child.name == name).count();
             parent
                 .children
                 .iter()
                 .all(|child| known.contains(&child.name.as_str()) && count(&child.name) == 1)
         };
         if !is_alone(rule, &known) || !is_alone(default, &["SSEAlgorithm", "KMSMasterKeyID"]) {
-            return Err(
-                rule.needs("each element only once, and only SSEAlgorithm and KMSMasterKeyID in its default")
-            );
+            return Err(rule.needs(
+                "each element only once, and only SSEAlgorithm and KMSMasterKeyID in its default",
+            ));
         }
         let key = default.child_text("KMSMasterKeyID").map(str::trim).filter(|key| !key.is_empty());
         match (default.child_text("SSEAlgorithm").map(str::trim), key) {
             (Some(KMS), key) => Ok(Self::named(key, has_bucket_key)),
             (Some(ALGORITHM), None) => Ok(Self::Cluster),
             (Some(ALGORITHM), Some(_)) => {
-                let message = "a KMSMasterKeyID is not applicable if the default sse algorithm is not aws:kms or aws:kms:dsse";
+                let message = "a KMSMasterKeyID is not applicable if the default sse algorithm \
+                               is not aws:kms or aws:kms:dsse";
                 Err(S3Error::invalid_argument(message, "ApplyServerSideEncryptionByDefault", ""))
             }
             (Some("aws:kms:dsse"), _) => Err(S3Error::not_implemented("this method of encryption")),
@@ -295,7 +313,10 @@ mod tests {
             (&[(algorithm, "AES256"), (md5, MD5)], "InvalidArgument"),
             (&[(algorithm, "AES256"), (key, KEY)], "InvalidArgument"),
             (&[(algorithm, "AES256"), (key, "c2hvcnQ="), (md5, MD5)], "InvalidArgument"),
-            (&[(algorithm, "AES256"), (key, KEY), (md5, "AAAAAAAAAAAAAAAAAAAAAA==")], "InvalidArgument"),
+            (
+                &[(algorithm, "AES256"), (key, KEY), (md5, "AAAAAAAAAAAAAAAAAAAAAA==")],
+                "InvalidArgument",
+            ),
         ] {
             let refusal = of(pairs).unwrap_err();
             assert_eq!(refusal.code, code, "{pairs:?}");
@@ -306,7 +327,9 @@ mod tests {
     #[test]
     fn methods_exclude_one_another() {
         let (algorithm, key, md5) = ("-customer-algorithm", "-customer-key", "-customer-key-md5");
-        let of = |pairs: &[(&str, &str)]| Wish::of_headers(&headers(pairs)).map_err(|refusal| refusal.code);
+        let of = |pairs: &[(&str, &str)]| {
+            Wish::of_headers(&headers(pairs)).map_err(|refusal| refusal.code)
+        };
         let named = |key: &str| Wish::Named { key: key.to_owned(), has_bucket_key: false };
         assert_eq!(of(&[("", "AES256")]), Ok(Some(Wish::Cluster)));
         assert_eq!(of(&[("", "aws:kms")]), Ok(Some(named("aws/s3"))));
@@ -329,11 +352,14 @@ mod tests {
         let root = "ServerSideEncryptionConfiguration";
         let parse = |rules: &str| {
             let document = format!("<{root}>{rules}</{root}>");
-            Wish::of_document(&xml::read(document.as_bytes(), root, 100).unwrap()).map_err(|error| error.code)
+            Wish::of_document(&xml::read(document.as_bytes(), root, 100).unwrap())
+                .map_err(|error| error.code)
         };
         let rule = |content: &str| {
             format!(
-                "<Rule><ApplyServerSideEncryptionByDefault>{content}</ApplyServerSideEncryptionByDefault></Rule>"
+                "<Rule>\
+                 <ApplyServerSideEncryptionByDefault>{content}</ApplyServerSideEncryptionByDefault>\
+                 </Rule>"
             )
         };
         for good in [
@@ -356,7 +382,10 @@ mod tests {
             (rule("<SSEAlgorithm>ROT13</SSEAlgorithm>"), "MalformedXML"),
             (rule(""), "MalformedXML"),
             (rule(&format!("{aes}{aes}")), "MalformedXML"),
-            (rule("<SSEAlgorithm>aws:kms</SSEAlgorithm><KMSMasterKeyId>k</KMSMasterKeyId>"), "MalformedXML"),
+            (
+                rule("<SSEAlgorithm>aws:kms</SSEAlgorithm><KMSMasterKeyId>k</KMSMasterKeyId>"),
+                "MalformedXML",
+            ),
             (rule(&format!("{aes}<KMSMasterKeyID>k</KMSMasterKeyID>")), "InvalidArgument"),
             ("<Rule><Unknown/></Rule>".to_owned(), "MalformedXML"),
         ] {

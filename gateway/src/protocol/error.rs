@@ -1,10 +1,10 @@
-//! Every error as S3 reports it: code, status, message and further elements. All internal errors become S3
-//! codes here.
+//! Every error as S3 reports it: code, status, message and further elements. All internal errors
+//! become S3 codes here.
 //!
 //! Invariant: messages name the cause, but never a path, an address or other internals.
 //!
-//! A temporary condition is answered with 503 and `Retry-After`, never with 500. docs/errors.md lists which
-//! state gives which answer.
+//! A temporary condition is answered with 503 and `Retry-After`, never with 500. docs/errors.md
+//! lists which state gives which answer.
 //!
 //! Not here: errors as XML (see `response`).
 
@@ -101,7 +101,10 @@ impl S3Error {
         match value {
             "" => error,
             _ if redact::is_credential(name) => error.with("ArgumentValue", REDACTED),
-            _ => error.with("ArgumentValue", clip(&String::from_utf8_lossy(&redact::urls(value.as_bytes())))),
+            _ => error.with(
+                "ArgumentValue",
+                clip(&String::from_utf8_lossy(&redact::urls(value.as_bytes()))),
+            ),
         }
     }
 
@@ -123,8 +126,8 @@ impl S3Error {
 
     /// 400 MalformedXML. `reason` names the element and says what is wrong with it.
     pub(crate) fn malformed_xml(reason: impl AsRef<str>) -> Self {
-        let message =
-            "The XML you provided was not well-formed or did not validate against our published schema";
+        let message = "The XML you provided was not well-formed or did not validate against our \
+                       published schema";
         Self::bad_request("MalformedXML", format!("{message}: {}", clip(reason.as_ref())))
     }
 
@@ -132,7 +135,8 @@ impl S3Error {
     pub(crate) fn not_implemented(what: &str) -> Self {
         let what = clip(what);
         let message = format!(
-            "A header or query you provided requests a function that is not implemented: {what}. Nothing was stored."
+            "A header or query you provided requests a function that is not implemented: {what}. \
+             Nothing was stored."
         );
         Self::new("NotImplemented", StatusCode::NOT_IMPLEMENTED, message)
     }
@@ -151,7 +155,8 @@ impl S3Error {
         Self { denial, ..Self::new("AccessDenied", StatusCode::FORBIDDEN, "Access Denied") }
     }
 
-    /// 403 AccessDenied for what a bucket's block of public access keeps out. The requester may know, as on AWS.
+    /// 403 AccessDenied for what a bucket's block of public access keeps out. The requester may
+    /// know, as on AWS.
     pub(crate) fn blocked(what: &str, setting: &str) -> Self {
         let why = format!("{what} are blocked by the {setting} block public access setting");
         Self { message: format!("Access Denied because {why}."), ..Self::access_denied(why) }
@@ -176,7 +181,8 @@ impl S3Error {
 
     /// 404 NoSuchBucket.
     pub(crate) fn no_such_bucket(name: &str) -> Self {
-        Self::not_found("NoSuchBucket", "The specified bucket does not exist").with("BucketName", clip(name))
+        Self::not_found("NoSuchBucket", "The specified bucket does not exist")
+            .with("BucketName", clip(name))
     }
 
     /// 404 NoSuchKey.
@@ -194,12 +200,14 @@ impl S3Error {
     /// 412 PreconditionFailed, with the header that does not hold.
     pub(crate) fn precondition_failed(condition: &str) -> Self {
         let message = "At least one of the pre-conditions you specified did not hold";
-        Self::new("PreconditionFailed", StatusCode::PRECONDITION_FAILED, message).with("Condition", condition)
+        Self::new("PreconditionFailed", StatusCode::PRECONDITION_FAILED, message)
+            .with("Condition", condition)
     }
 
     /// 400 BadDigest: the body has another digest than the request declares.
     pub(crate) fn bad_digest(algorithm: &str, place: &str, declared: &str, computed: &str) -> Self {
-        let message = format!("The {algorithm} you specified did not match the calculated checksum.");
+        let message =
+            format!("The {algorithm} you specified did not match the calculated checksum.");
         Self::bad_request("BadDigest", message)
             .with("Algorithm", algorithm)
             .with("Place", place)
@@ -239,8 +247,8 @@ impl S3Error {
 
     /// 400 RequestTimeout: the body arrived too slowly.
     pub(crate) fn request_timeout() -> Self {
-        let message =
-            "Your socket connection to the server was not read from or written to within the timeout period.";
+        let message = "Your socket connection to the server was not read from or written to \
+                       within the timeout period.";
         Self::bad_request("RequestTimeout", message)
     }
 
@@ -251,8 +259,8 @@ impl S3Error {
             .with_header("retry-after", RETRY_AFTER_S.to_string())
     }
 
-    /// 503 ServiceUnavailable: the access key was given to another user during the request. SDKs try again by
-    /// themselves.
+    /// 503 ServiceUnavailable: the access key was given to another user during the request. SDKs
+    /// try again by themselves.
     pub(crate) fn access_key_moved() -> Self {
         Self::unavailable("The access key now belongs to another user. Please try again.")
     }
@@ -270,7 +278,8 @@ impl S3Error {
 
     /// 409 OperationAborted: another request won, and the client should try again.
     pub(crate) fn conflict() -> Self {
-        let message = "A conflicting conditional operation is currently in progress against this resource. Please try again.";
+        let message = "A conflicting conditional operation is currently in progress against this \
+                       resource. Please try again.";
         Self::new("OperationAborted", StatusCode::CONFLICT, message)
     }
 }
@@ -278,7 +287,10 @@ impl S3Error {
 /// Cuts off long text from a client, so that answers stay small.
 pub(crate) fn clip(text: &str) -> String {
     const ECHO_BYTES_MAX: usize = 1024;
-    let end = (0..=ECHO_BYTES_MAX.min(text.len())).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    let end = (0..=ECHO_BYTES_MAX.min(text.len()))
+        .rev()
+        .find(|at| text.is_char_boundary(*at))
+        .unwrap_or(0);
     text[..end].to_owned()
 }
 
@@ -290,11 +302,16 @@ impl From<AuthError> for S3Error {
     }
 }
 
-/// The status is not 503, because a load balancer could then take the server out of service for everybody.
+/// The status is not 503, because a load balancer could then take the server out of service for
+/// everybody.
 impl From<Throttled> for S3Error {
     fn from(throttled: Throttled) -> Self {
-        Self::new("SlowDown", StatusCode::TOO_MANY_REQUESTS, format!("The request was refused: {throttled}."))
-            .with_header("retry-after", throttled.retry_after_s.to_string())
+        Self::new(
+            "SlowDown",
+            StatusCode::TOO_MANY_REQUESTS,
+            format!("The request was refused: {throttled}."),
+        )
+        .with_header("retry-after", throttled.retry_after_s.to_string())
     }
 }
 
@@ -309,13 +326,16 @@ impl From<PolicyError> for S3Error {
 impl From<NameError> for S3Error {
     fn from(error: NameError) -> Self {
         match &error {
-            NameError::Bucket(name, why) => {
-                Self::bad_request("InvalidBucketName", format!("The specified bucket is not valid: {why}."))
-                    .with("BucketName", name.clone())
+            NameError::Bucket(name, why) => Self::bad_request(
+                "InvalidBucketName",
+                format!("The specified bucket is not valid: {why}."),
+            )
+            .with("BucketName", name.clone()),
+            NameError::KeyTooLong(bytes) => {
+                Self::bad_request("KeyTooLongError", "Your key is too long")
+                    .with("Size", bytes.to_string())
+                    .with("MaxSizeAllowed", wire::limits::KEY_NAME_BYTES_MAX.to_string())
             }
-            NameError::KeyTooLong(bytes) => Self::bad_request("KeyTooLongError", "Your key is too long")
-                .with("Size", bytes.to_string())
-                .with("MaxSizeAllowed", wire::limits::KEY_NAME_BYTES_MAX.to_string()),
             NameError::KeyEmpty => Self::invalid_argument("The key is empty.", "key", ""),
             NameError::KeyNotUtf8 => Self::invalid_uri(),
         }
@@ -325,26 +345,35 @@ impl From<NameError> for S3Error {
 impl From<Rejection> for S3Error {
     fn from(rejection: Rejection) -> Self {
         match rejection {
-            Rejection::NoSuchBucket => Self::not_found("NoSuchBucket", "The specified bucket does not exist"),
+            Rejection::NoSuchBucket => {
+                Self::not_found("NoSuchBucket", "The specified bucket does not exist")
+            }
             Rejection::BucketExists { .. } => Self::new(
                 "BucketAlreadyExists",
                 StatusCode::CONFLICT,
-                "The requested bucket name is not available. The bucket namespace is shared by all users of the system. Please select a different name and try again.",
+                "The requested bucket name is not available. The bucket namespace is shared by \
+                 all users of the system. Please select a different name and try again.",
             ),
             Rejection::BucketNotEmpty => Self::new(
                 "BucketNotEmpty",
                 StatusCode::CONFLICT,
-                "The bucket you tried to delete is not empty. You must delete all keys, and all their versions, in the bucket.",
+                "The bucket you tried to delete is not empty. You must delete all keys, and all \
+                 their versions, in the bucket.",
             ),
-            Rejection::TooManyBuckets => {
-                Self::bad_request("TooManyBuckets", "You have attempted to create more buckets than allowed")
-                    .with("MaxBuckets", wire::limits::BUCKETS_PER_OWNER_MAX.to_string())
-            }
-            // The gateway handles both by deciding again. They reach the client only if that fails several
-            // times.
+            Rejection::TooManyBuckets => Self::bad_request(
+                "TooManyBuckets",
+                "You have attempted to create more buckets than allowed",
+            )
+            .with("MaxBuckets", wire::limits::BUCKETS_PER_OWNER_MAX.to_string()),
+            // The gateway handles both by deciding again. They reach the client only if that fails
+            // several times.
             Rejection::StaleBucket(_) | Rejection::StaleAccess { .. } => Self::conflict(),
-            Rejection::NoSuchAccessKey => AuthError::InvalidAccessKeyId { access_key: String::new() }.into(),
-            Rejection::NoSuchKey => Self::not_found("NoSuchKey", "The specified key does not exist."),
+            Rejection::NoSuchAccessKey => {
+                AuthError::InvalidAccessKeyId { access_key: String::new() }.into()
+            }
+            Rejection::NoSuchKey => {
+                Self::not_found("NoSuchKey", "The specified key does not exist.")
+            }
             // The ETag is not told, because who may write may not always read.
             Rejection::PreconditionFailed { .. } => Self::new(
                 "PreconditionFailed",
@@ -353,17 +382,21 @@ impl From<Rejection> for S3Error {
             ),
             Rejection::NoSuchUpload => Self::not_found(
                 "NoSuchUpload",
-                "The specified upload does not exist. The upload ID may be invalid, or the upload may have been aborted or completed.",
+                "The specified upload does not exist. The upload ID may be invalid, or the \
+                 upload may have been aborted or completed.",
             ),
             // The client's `ETag` is added by the handler, which alone knows it.
             Rejection::InvalidPart { part, .. } => Self::bad_request(
                 "InvalidPart",
-                "One or more of the specified parts could not be found. The part may not have been uploaded, or the specified entity tag may not match the part's entity tag, or the specified checksum its checksum. All parts uploaded are kept.",
+                "One or more of the specified parts could not be found. The part may not have \
+                 been uploaded, or the specified entity tag may not match the part's entity tag, \
+                 or the specified checksum its checksum. All parts uploaded are kept.",
             )
             .with("PartNumber", part.to_string()),
             Rejection::InvalidPartOrder => Self::bad_request(
                 "InvalidPartOrder",
-                "The list of parts was not in ascending order. The parts list must be specified in order by part number.",
+                "The list of parts was not in ascending order. The parts list must be specified \
+                 in order by part number.",
             ),
             Rejection::PartTooSmall { part, size, minimum } => Self::bad_request(
                 "EntityTooSmall",
@@ -374,14 +407,18 @@ impl From<Rejection> for S3Error {
             .with("PartNumber", part.to_string()),
             Rejection::ChecksumMismatch { algorithm, computed } => Self::bad_request(
                 "BadDigest",
-                format!("The {} you specified did not match the calculated checksum.", algorithm.name()),
+                format!(
+                    "The {} you specified did not match the calculated checksum.",
+                    algorithm.name()
+                ),
             )
             .with("CalculatedDigest", computed),
             Rejection::SizeMismatch { declared, actual } => Self::invalid_request(format!(
-                "The provided 'x-amz-mp-object-size' header does not match what was computed: {declared} declared, {actual} computed."
+                "The provided 'x-amz-mp-object-size' header does not match what was computed: \
+                 {declared} declared, {actual} computed."
             )),
-            // The gateway's session ended while the body was being stored. Nothing was committed, so the
-            // client can try again.
+            // The gateway's session ended while the body was being stored. Nothing was committed,
+            // so the client can try again.
             Rejection::SessionEnded | Rejection::NotOnLoan(_) | Rejection::Forgotten => {
                 Self::slow_down("the request took too long and its space was reclaimed")
             }
@@ -395,7 +432,8 @@ impl From<Rejection> for S3Error {
                     _ => " Older versions and unfinished multipart uploads count too.",
                 };
                 let message = format!(
-                    "The quota of {of} is {limit} {}, this request would make it {wanted}. Nothing was stored.{hint}",
+                    "The quota of {of} is {limit} {}, this request would make it {wanted}. \
+                     Nothing was stored.{hint}",
                     unit.name()
                 );
                 Self::new("QuotaExceeded", StatusCode::FORBIDDEN, message)
@@ -412,15 +450,18 @@ impl From<Rejection> for S3Error {
                 StatusCode::FORBIDDEN,
                 "Access Denied because object protected by object lock.",
             ),
-            Rejection::NoObjectLock => Self::invalid_request("Bucket is missing Object Lock Configuration"),
+            Rejection::NoObjectLock => {
+                Self::invalid_request("Bucket is missing Object Lock Configuration")
+            }
             Rejection::WrongVersioning => Self::new(
                 "InvalidBucketState",
                 StatusCode::CONFLICT,
                 "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration",
             ),
-            Rejection::NoSuchEncryptionKey(key) => {
-                Self::bad_request("KMS.NotFoundException", format!("Invalid keyId '{}'", clip(&key)))
-            }
+            Rejection::NoSuchEncryptionKey(key) => Self::bad_request(
+                "KMS.NotFoundException",
+                format!("Invalid keyId '{}'", clip(&key)),
+            ),
             Rejection::EncryptionKeyDisabled(key) => {
                 Self::bad_request("KMS.DisabledException", format!("{} is disabled.", clip(&key)))
             }
@@ -428,11 +469,12 @@ impl From<Rejection> for S3Error {
             Rejection::NoSuchVolume => {
                 Self::not_found("NoSuchVolume", "The specified volume does not exist.")
             }
-            Rejection::VolumeExists | Rejection::VolumeNotEmpty | Rejection::EncryptionKeyExists(_) => {
-                Self::conflict()
-            }
+            Rejection::VolumeExists
+            | Rejection::VolumeNotEmpty
+            | Rejection::EncryptionKeyExists(_) => Self::conflict(),
             Rejection::DamagedRow => Self::internal(
-                "Stored metadata of this object is damaged. Nothing was changed; `ferrozone admin status` tells an operator what to do.",
+                "Stored metadata of this object is damaged. Nothing was changed; `ferrozone \
+                 admin status` tells an operator what to do.",
             ),
         }
     }
@@ -444,11 +486,12 @@ impl From<Failure> for S3Error {
             Status::Retry | Status::Refused | Status::NotReady => {
                 Self::slow_down("the service is starting or overloaded")
             }
-            Status::NotLeader => {
-                Self::unavailable("The Ozone Manager has no leader at the moment. Please try again.")
-            }
+            Status::NotLeader => Self::unavailable(
+                "The Ozone Manager has no leader at the moment. Please try again.",
+            ),
             Status::Unknown => Self::unavailable(
-                "The outcome of the request is not known. Please look whether it took effect, or repeat it.",
+                "The outcome of the request is not known. Please look whether it took effect, or \
+                 repeat it.",
             ),
             Status::TooSlow => Self::request_timeout(),
             Status::DiskFull => Self::unavailable(
@@ -456,11 +499,13 @@ impl From<Failure> for S3Error {
             ),
             Status::Invalid => Self::invalid_request(failure.message),
             Status::Corrupt => Self::internal(
-                "Stored bytes of this object are damaged and no whole replica is left. `ferrozone admin status` tells an operator what to do.",
+                "Stored bytes of this object are damaged and no whole replica is left. \
+                 `ferrozone admin status` tells an operator what to do.",
             ),
             // OM never answers this. It comes from datanodes that lack a block.
             Status::NotFound => Self::internal(
-                "Stored bytes of this object are missing on every datanode. `ferrozone admin status` tells an operator what to do.",
+                "Stored bytes of this object are missing on every datanode. `ferrozone admin \
+                 status` tells an operator what to do.",
             ),
             Status::Denied | Status::Internal => {
                 Self::internal("We encountered an internal error. Please try again.")
@@ -497,7 +542,11 @@ mod tests {
             (Rejection::BucketNotEmpty, 409, "BucketNotEmpty"),
             (Rejection::TooManyBuckets, 400, "TooManyBuckets"),
             (Rejection::NoSuchKey, 404, "NoSuchKey"),
-            (Rejection::PreconditionFailed { current: Some(Etag::default()) }, 412, "PreconditionFailed"),
+            (
+                Rejection::PreconditionFailed { current: Some(Etag::default()) },
+                412,
+                "PreconditionFailed",
+            ),
             (Rejection::NoSuchUpload, 404, "NoSuchUpload"),
             (Rejection::InvalidPart { part: 1, actual: None }, 400, "InvalidPart"),
             (Rejection::InvalidPartOrder, 400, "InvalidPartOrder"),
@@ -535,7 +584,11 @@ mod tests {
         ] {
             let error = S3Error::from(Failure::new(status, secret));
             assert_eq!((error.status.as_u16(), error.code), (http, code), "{status:?}");
-            assert!(error.message.contains(words) && !error.message.contains("/var"), "{}", error.message);
+            assert!(
+                error.message.contains(words) && !error.message.contains("/var"),
+                "{}",
+                error.message
+            );
             assert_eq!(error.headers.iter().any(|(name, _)| *name == "retry-after"), http == 503);
         }
     }

@@ -1,7 +1,7 @@
 //! The fields of a POST form, with which browsers upload objects.
 //!
-//! Most fields stand for headers of a PutObject request, so [`Fields::headers`] makes these headers and the rest of the
-//! gateway need not know forms.
+//! Most fields stand for headers of a PutObject request, so [`Fields::headers`] makes these headers
+//! and the rest of the gateway need not know forms.
 //!
 //! Not here: reading the form (`body::form`), its policy (see `post_policy`).
 
@@ -15,8 +15,8 @@ use crate::protocol::xml::{self, ELEMENTS_MAX};
 
 /// The variable that stands for the name of the file, in any field.
 const FILE_NAME: &str = "${filename}";
-/// Maximum number of bytes that the name of the file adds to all fields together. Without it, a small form could repeat a
-/// long name a thousand times.
+/// Maximum number of bytes that the name of the file adds to all fields together. Without it, a
+/// small form could repeat a long name a thousand times.
 const EXPANSION_BYTES_MAX: usize = 20 << 10;
 /// Fields that become headers with the same name, besides those that begin with `x-amz-`.
 const HEADERS: [&str; 7] = [
@@ -29,7 +29,8 @@ const HEADERS: [&str; 7] = [
     "expires",
 ];
 /// Fields of the signature.
-const SIGNATURE: [&str; 4] = ["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
+const SIGNATURE: [&str; 4] =
+    ["x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-signature"];
 
 /// The fields before the file.
 #[derive(Debug, Default)]
@@ -41,10 +42,15 @@ pub(crate) struct Fields {
 }
 
 impl Fields {
-    /// Adds a field. Refuses a second one with the same name, since it is unclear which one would count.
+    /// Adds a field. Refuses a second one with the same name, since it is unclear which one would
+    /// count.
     pub(crate) fn add(&mut self, name: &str, value: String) -> Result<(), S3Error> {
         if self.get(name).is_some() {
-            return Err(S3Error::invalid_argument("A form may have each field only once.", name, &value));
+            return Err(S3Error::invalid_argument(
+                "A form may have each field only once.",
+                name,
+                &value,
+            ));
         }
         self.named.push((name.to_ascii_lowercase(), value));
         Ok(())
@@ -52,13 +58,16 @@ impl Fields {
 
     /// Replaces `${filename}` in all fields by the name of the file, without its folder.
     pub(crate) fn set_file_name(&mut self, path: Option<&str>) -> Result<(), S3Error> {
-        let Some(file_name) = path.and_then(|path| path.rsplit(['/', '\\']).next()) else { return Ok(()) };
+        let Some(file_name) = path.and_then(|path| path.rsplit(['/', '\\']).next()) else {
+            return Ok(());
+        };
 
         let mut added = 0;
         for (name, value) in self.named.iter_mut().filter(|(_, value)| value.contains(FILE_NAME)) {
             added += value.matches(FILE_NAME).count() * file_name.len();
             if added > EXPANSION_BYTES_MAX {
-                let message = "The fields of the form are too long with the name of the file in them.";
+                let message =
+                    "The fields of the form are too long with the name of the file in them.";
                 return Err(S3Error::invalid_argument(message, name, ""));
             }
             let expanded = value.replace(FILE_NAME, file_name);
@@ -67,14 +76,18 @@ impl Fields {
         Ok(())
     }
 
-    /// Returns a field as it was sent, if the name of the file was put into it. `name` is in lower case.
+    /// Returns a field as it was sent, if the name of the file was put into it. `name` is in lower
+    /// case.
     pub(crate) fn template(&self, name: &str) -> Option<&str> {
         self.templates.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
     /// Returns the value of a field, whatever the case of its name.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.named.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
+        self.named
+            .iter()
+            .find(|(known, _)| known.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.as_str())
     }
 
     /// Returns all fields with their names in lower case.
@@ -90,7 +103,8 @@ impl Fields {
     /// Returns the field `key`, which every form needs.
     pub(crate) fn key_text(&self) -> Result<&str, S3Error> {
         self.get("key").filter(|key| !key.is_empty()).ok_or_else(|| {
-            let message = "Bucket POST must contain a field named 'key'.  If it is specified, please check the order of the fields.";
+            let message = "Bucket POST must contain a field named 'key'.  If it is specified, \
+                           please check the order of the fields.";
             S3Error::invalid_argument(message, "key", "")
         })
     }
@@ -103,12 +117,16 @@ impl Fields {
                 "acl" => ("x-amz-acl", value.to_owned()),
                 "tagging" => ("x-amz-tagging", tags_as_query(value)?),
                 name if SIGNATURE.contains(&name) => continue,
-                name if name.starts_with("x-amz-") || HEADERS.contains(&name) => (name, value.to_owned()),
+                name if name.starts_with("x-amz-") || HEADERS.contains(&name) => {
+                    (name, value.to_owned())
+                }
                 _ => continue,
             };
-            let refuse = || S3Error::invalid_argument("The field is not valid.", name, &clip(&value));
+            let refuse =
+                || S3Error::invalid_argument("The field is not valid.", name, &clip(&value));
             let header = HeaderName::from_bytes(name.as_bytes()).map_err(|_| refuse())?;
-            headers.insert(header, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| refuse())?);
+            headers
+                .insert(header, HeaderValue::from_bytes(value.as_bytes()).map_err(|_| refuse())?);
         }
         Ok(headers)
     }
@@ -122,8 +140,8 @@ fn tags_as_query(document: &str) -> Result<String, S3Error> {
     Ok(pairs.join("&"))
 }
 
-/// Returns the name of a part of the form, and the name of its file, from the part's headers. Returns None if they are
-/// malformed.
+/// Returns the name of a part of the form, and the name of its file, from the part's headers.
+/// Returns None if they are malformed.
 pub(crate) fn read_disposition(head: &[u8]) -> Option<(String, Option<String>)> {
     let head = std::str::from_utf8(head).ok()?;
     let value = head.split("\r\n").find_map(|line| {
@@ -181,9 +199,11 @@ mod tests {
 
     #[test]
     fn parts_say_their_names() {
-        let read =
-            |value: &str| read_disposition(format!("X-A: b\r\nContent-Disposition:{value}").as_bytes());
-        let named = |name: &str, file: Option<&str>| Some((name.to_owned(), file.map(str::to_owned)));
+        let read = |value: &str| {
+            read_disposition(format!("X-A: b\r\nContent-Disposition:{value}").as_bytes())
+        };
+        let named =
+            |name: &str, file: Option<&str>| Some((name.to_owned(), file.map(str::to_owned)));
         assert_eq!(read(" form-data; name=\"key\""), named("key", None));
         assert_eq!(read("form-data;name=key;filename=a.txt"), named("key", Some("a.txt")));
         let path = r#" form-data; name="file"; filename="C:\a;b=\"c\".txt""#;
@@ -206,7 +226,8 @@ mod tests {
     #[test]
     fn fields_stand_for_headers() {
         let mut fields = Fields::default();
-        let tagging = "<Tagging><TagSet><Tag><Key>a b</Key><Value>+=</Value></Tag></TagSet></Tagging>";
+        let tagging =
+            "<Tagging><TagSet><Tag><Key>a b</Key><Value>+=</Value></Tag></TagSet></Tagging>";
         for (name, value) in [
             ("KEY", "dir/${filename}"),
             ("Content-Type", "text/plain"),

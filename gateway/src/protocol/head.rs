@@ -1,18 +1,19 @@
 //! Makes sure that a request's head has only one value for everything.
 //!
-//! A request can name its host twice, in the request line and in `Host`. It can repeat a header or a
-//! parameter, and in S3 the query of a signed URL can carry headers. If the signature covered one of two
-//! values and the server used the other, anybody with a signed request could change what it does. So this
-//! module decides on one value before anything else reads it, and refuses a request with two different ones.
-//! All later code reads [`RequestContext::headers`] or the query. docs/design/0010 lists every such value.
+//! A request can name its host twice, in the request line and in `Host`. It can repeat a header or
+//! a parameter, and in S3 the query of a signed URL can carry headers. If the signature covered one
+//! of two values and the server used the other, anybody with a signed request could change what it
+//! does. So this module decides on one value before anything else reads it, and refuses a request
+//! with two different ones. All later code reads [`RequestContext::headers`] or the query.
+//! docs/design/0010 lists every such value.
 //!
 //! Not here: repeated headers and the signature (auth), repeated parameters (see `query`).
 //!
 //! [`RequestContext::headers`]: crate::access::request::RequestContext::headers
 
 use http::header::{
-    CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES, HOST,
-    IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, RANGE,
+    CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES,
+    HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE, RANGE,
 };
 use http::request::Parts;
 use http::uri::PathAndQuery;
@@ -49,15 +50,16 @@ const SIGNATURE_PARAMETERS: [&str; 8] = [
     "x-amz-security-token",
 ];
 
-/// Parameters that AWS ignores. The JavaScript SDK adds the checksum of an empty body to every upload URL.
+/// Parameters that AWS ignores. The JavaScript SDK adds the checksum of an empty body to every
+/// upload URL.
 const IGNORED_PREFIXES: [&str; 2] = ["x-amz-checksum-", "x-amz-sdk-"];
 
-/// Headers that browsers send on their own, so a page cannot always send the value in the URL. The header
-/// takes precedence.
+/// Headers that browsers send on their own, so a page cannot always send the value in the URL. The
+/// header takes precedence.
 const BROWSER_HEADERS: [HeaderName; 2] = [CONTENT_TYPE, CACHE_CONTROL];
 
-/// Moves the host from the request line into the `Host` header, so that the bucket is read from the text that
-/// is signed. Refuses a request that names two hosts.
+/// Moves the host from the request line into the `Host` header, so that the bucket is read from the
+/// text that is signed. Refuses a request that names two hosts.
 pub(crate) fn settle_host(parts: &mut Parts) -> Result<(), S3Error> {
     let mut hosts = parts.headers.get_all(HOST).iter();
     let (host, second) = (hosts.next(), hosts.next());
@@ -71,11 +73,13 @@ pub(crate) fn settle_host(parts: &mut Parts) -> Result<(), S3Error> {
         }
         Some(_) => {}
         None => {
-            let host = HeaderValue::from_str(authority.as_str()).map_err(|_| S3Error::invalid_uri())?;
+            let host =
+                HeaderValue::from_str(authority.as_str()).map_err(|_| S3Error::invalid_uri())?;
             parts.headers.insert(HOST, host);
         }
     }
-    let path = parts.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
+    let path =
+        parts.uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
     parts.uri = Uri::from(path);
     Ok(())
 }
@@ -86,24 +90,31 @@ fn two_hosts() -> S3Error {
     )
 }
 
-/// Returns the headers together with those in the query, or None if the query has none. Refuses a header that
-/// has different values in both places.
-pub(crate) fn with_query_headers(headers: &HeaderMap, query: &Query) -> Result<Option<HeaderMap>, S3Error> {
+/// Returns the headers together with those in the query, or None if the query has none. Refuses a
+/// header that has different values in both places.
+pub(crate) fn with_query_headers(
+    headers: &HeaderMap,
+    query: &Query,
+) -> Result<Option<HeaderMap>, S3Error> {
     let mut merged: Option<HeaderMap> = None;
     for parameter in query.iter() {
-        let invalid = |message: &str| S3Error::invalid_argument(message, &parameter.name, &parameter.value);
+        let invalid =
+            |message: &str| S3Error::invalid_argument(message, &parameter.name, &parameter.value);
         let lower = parameter.name.to_ascii_lowercase();
         if !stands_for_header(&lower, query) {
             continue;
         }
-        // This check includes ignored parameters. Signature Version 2 signs lines of `name:value`, and a line
-        // feed in a value would hide the next line.
+        // This check includes ignored parameters. Signature Version 2 signs lines of `name:value`,
+        // and a line feed in a value would hide the next line.
         let (Ok(name), Ok(value)) =
             (HeaderName::try_from(&lower), HeaderValue::from_bytes(parameter.value.as_bytes()))
         else {
-            return Err(invalid("This query parameter stands for a header and holds what no header may."));
+            return Err(invalid(
+                "This query parameter stands for a header and holds what no header may.",
+            ));
         };
-        let is_ignored = |name: &str| IGNORED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        let is_ignored =
+            |name: &str| IGNORED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         if SIGNATURE_PARAMETERS.contains(&name.as_str()) || is_ignored(name.as_str()) {
             continue;
         }
@@ -111,7 +122,8 @@ pub(crate) fn with_query_headers(headers: &HeaderMap, query: &Query) -> Result<O
         match merged.get(&name) {
             Some(other) if *other != value && !BROWSER_HEADERS.contains(&name) => {
                 return Err(invalid(
-                    "This header is given twice, in the query and in the head, with different values.",
+                    "This header is given twice, in the query and in the head, with different \
+                     values.",
                 ));
             }
             Some(_) => {}
@@ -124,7 +136,8 @@ pub(crate) fn with_query_headers(headers: &HeaderMap, query: &Query) -> Result<O
 fn stands_for_header(lower: &str, query: &Query) -> bool {
     // In a URL with Signature Version 2, `Expires` is the time at which the URL expires.
     let is_lifetime = lower == "expires" && query.has("AWSAccessKeyId");
-    lower.starts_with("x-amz-") || (STANDARD_HEADERS.iter().any(|header| header == lower) && !is_lifetime)
+    lower.starts_with("x-amz-")
+        || (STANDARD_HEADERS.iter().any(|header| header == lower) && !is_lifetime)
 }
 
 #[cfg(test)]
@@ -156,27 +169,36 @@ mod tests {
         for (uri, hosts) in
             [("http://other/b/k", &["h:1"][..]), ("http://h/b/k", &["h:1"]), ("/b/k", &["h", "h"])]
         {
-            assert_eq!(settle_host(&mut parts(uri, hosts)).unwrap_err().code, "InvalidRequest", "{uri}");
+            assert_eq!(
+                settle_host(&mut parts(uri, hosts)).unwrap_err().code,
+                "InvalidRequest",
+                "{uri}"
+            );
         }
     }
 
     fn merged(headers: &[(&'static str, &str)], query: &str) -> Result<Option<HeaderMap>, S3Error> {
-        let headers =
-            headers.iter().map(|(name, value)| ((*name).try_into().unwrap(), value.parse().unwrap()));
+        let headers = headers
+            .iter()
+            .map(|(name, value)| ((*name).try_into().unwrap(), value.parse().unwrap()));
         with_query_headers(&headers.collect(), &Query::parse(Some(query)).unwrap())
     }
 
     #[test]
     fn headers_in_the_query_count_as_headers() {
-        let found =
-            merged(&[("host", "h")], "X-Amz-Meta-Who=me&If-None-Match=*&x-amz-acl=private&prefix=a").unwrap();
+        let found = merged(
+            &[("host", "h")],
+            "X-Amz-Meta-Who=me&If-None-Match=*&x-amz-acl=private&prefix=a",
+        )
+        .unwrap();
         let found = found.unwrap();
         assert_eq!(
             (found["x-amz-meta-who"].as_bytes(), found["if-none-match"].as_bytes()),
             (&b"me"[..], &b"*"[..])
         );
         assert_eq!((found.len(), found["x-amz-acl"].as_bytes()), (4, &b"private"[..]));
-        let ignored = "X-Amz-Date=x&X-Amz-Signature=x&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32&x-id=PutObject&versionId=1";
+        let ignored = "X-Amz-Date=x&X-Amz-Signature=x&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32&x-id=PutObject&\
+                       versionId=1";
         assert_eq!(merged(&[], ignored), Ok(None));
         assert_eq!(merged(&[], "AWSAccessKeyId=x&Expires=1&Signature=x"), Ok(None));
         assert_eq!(merged(&[], "Expires=never").unwrap().unwrap()["expires"].as_bytes(), b"never");

@@ -1,12 +1,14 @@
-//! Request headers: refuses those that ask for missing features, and reads those that are stored with a key.
+//! Request headers: refuses those that ask for missing features, and reads those that are stored
+//! with a key.
 //!
-//! Invariant: a request is refused if one of its headers would change what is stored and we do not support
-//! it. The answer is 501 if S3 supports it, and 400 if S3 does not either.
+//! Invariant: a request is refused if one of its headers would change what is stored and we do not
+//! support it. The answer is 501 if S3 supports it, and 400 if S3 does not either.
 //!
-//! System headers such as Content-Disposition are returned byte for byte, and user metadata as text in RFC
-//! 2047 encoded words. Both are stored as text with one character for each byte.
+//! System headers such as Content-Disposition are returned byte for byte, and user metadata as text
+//! in RFC 2047 encoded words. Both are stored as text with one character for each byte.
 //!
-//! Not here: ACLs (see `acl`), checksums (see `checksum`), conditions (see `conditions`), signatures (auth).
+//! Not here: ACLs (see `acl`), checksums (see `checksum`), conditions (see `conditions`),
+//! signatures (auth).
 
 use http::header::{
     CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES,
@@ -20,9 +22,11 @@ use crate::protocol::error::S3Error;
 
 const META_PREFIX: &str = "x-amz-meta-";
 /// Where a website sends visitors who ask for the object.
-pub(crate) const WEBSITE_REDIRECT: HeaderName = HeaderName::from_static("x-amz-website-redirect-location");
+pub(crate) const WEBSITE_REDIRECT: HeaderName =
+    HeaderName::from_static("x-amz-website-redirect-location");
 
-/// Storage classes of AWS whose objects must be restored before they are read, or that belong to other services.
+/// Storage classes of AWS whose objects must be restored before they are read, or that belong to
+/// other services.
 const OTHER_CLASSES: [&str; 8] = [
     "GLACIER",
     "DEEP_ARCHIVE",
@@ -43,8 +47,8 @@ const UNBUILT_PREFIXES: [&str; 5] = [
     "x-amz-if-match-size",
 ];
 
-/// Refuses headers that ask for features that are not implemented. Runs for every operation, before its
-/// handler.
+/// Refuses headers that ask for features that are not implemented. Runs for every operation, before
+/// its handler.
 pub(crate) fn refuse_unbuilt(headers: &HeaderMap) -> Result<(), S3Error> {
     for (name, value) in headers {
         let name = name.as_str();
@@ -69,10 +73,11 @@ fn parse_storage_class(text: &str) -> Result<StorageClass, S3Error> {
         None if OTHER_CLASSES.contains(&text) => {
             Err(S3Error::not_implemented(&format!("the storage class {text}")))
         }
-        None => {
-            Err(S3Error::bad_request("InvalidStorageClass", "The storage class you specified is not valid")
-                .with("StorageClassRequested", crate::protocol::error::clip(text)))
-        }
+        None => Err(S3Error::bad_request(
+            "InvalidStorageClass",
+            "The storage class you specified is not valid",
+        )
+        .with("StorageClassRequested", crate::protocol::error::clip(text))),
     }
 }
 
@@ -83,7 +88,10 @@ pub(super) fn storage_class(headers: &HeaderMap) -> Result<Option<StorageClass>,
 }
 
 /// Returns the content headers and user metadata of a new key.
-pub(crate) fn attributes(headers: &HeaderMap, redirect: Option<&[u8]>) -> Result<KeyAttributes, S3Error> {
+pub(crate) fn attributes(
+    headers: &HeaderMap,
+    redirect: Option<&[u8]>,
+) -> Result<KeyAttributes, S3Error> {
     let text = |name: HeaderName| Some(joined(headers, &name)).filter(|text| !text.is_empty());
     let mut user_metadata = Vec::new();
     let mut bytes = 0;
@@ -139,8 +147,8 @@ fn kept(value: &HeaderValue) -> String {
     text_of_bytes(value.as_bytes())
 }
 
-/// Returns a stored system header, byte for byte as it was sent. Returns None if the text is not a valid
-/// header value.
+/// Returns a stored system header, byte for byte as it was sent. Returns None if the text is not a
+/// valid header value.
 pub(crate) fn sent_again(text: &str) -> Option<HeaderValue> {
     HeaderValue::from_bytes(&bytes_of_text(text)?).ok()
 }
@@ -154,8 +162,8 @@ fn kept_metadata(value: String) -> String {
     text_of_bytes(encoded_word::decode(&String::from_utf8_lossy(&bytes)).as_bytes())
 }
 
-/// Returns the header for stored user metadata, which is ASCII. Former versions stored bytes that are not
-/// UTF-8. These are taken for ISO-8859-1.
+/// Returns the header for stored user metadata, which is ASCII. Former versions stored bytes that
+/// are not UTF-8. These are taken for ISO-8859-1.
 pub(crate) fn metadata_header(text: &str) -> Option<HeaderValue> {
     let decoded = String::from_utf8(bytes_of_text(text)?);
     HeaderValue::from_str(&encoded_word::encode(decoded.as_deref().unwrap_or(text))).ok()
@@ -183,8 +191,8 @@ fn content_encoding(headers: &HeaderMap) -> Option<String> {
     if codings.is_empty() { None } else { Some(codings.join(", ")) }
 }
 
-/// Refuses a body that claims to be aws-chunked if no payload mode says how to decode it. Otherwise the
-/// framing would be stored as data.
+/// Refuses a body that claims to be aws-chunked if no payload mode says how to decode it. Otherwise
+/// the framing would be stored as data.
 pub(crate) fn refuse_undecodable(headers: &HeaderMap, is_chunked: bool) -> Result<(), S3Error> {
     let claims = headers.get_all(CONTENT_ENCODING).iter().any(|value| {
         value
@@ -197,7 +205,8 @@ pub(crate) fn refuse_undecodable(headers: &HeaderMap, is_chunked: bool) -> Resul
         return Err(S3Error::new(
             "NotImplemented",
             StatusCode::NOT_IMPLEMENTED,
-            "The body is aws-chunked, but x-amz-content-sha256 names no streaming mode. Nothing was stored.",
+            "The body is aws-chunked, but x-amz-content-sha256 names no streaming mode. Nothing \
+             was stored.",
         ));
     }
     Ok(())
@@ -222,7 +231,11 @@ mod tests {
             ("x-amz-storage-class", "FAST", "InvalidStorageClass"),
             ("x-amz-rename-source", "a", "NotImplemented"),
         ] {
-            assert_eq!(refuse_unbuilt(&map(&[(name, value)])).unwrap_err().code, code, "{name}: {value}");
+            assert_eq!(
+                refuse_unbuilt(&map(&[(name, value)])).unwrap_err().code,
+                code,
+                "{name}: {value}"
+            );
         }
         let fine = [
             ("x-amz-storage-class", "REDUCED_REDUNDANCY"),
@@ -256,7 +269,10 @@ mod tests {
         let disposition = sent_again(&attributes.content_disposition.unwrap()).unwrap();
         assert_eq!(disposition.as_bytes(), "caf\u{e9}".as_bytes());
         assert_eq!((sent_again("\u{100}"), metadata_header("\u{100}")), (None, None));
-        assert_eq!(metadata_header(&kept_metadata("\u{e9}".to_owned())).unwrap(), "=?UTF-8?B?77+9?=");
+        assert_eq!(
+            metadata_header(&kept_metadata("\u{e9}".to_owned())).unwrap(),
+            "=?UTF-8?B?77+9?="
+        );
         assert_eq!(metadata_header("\u{e9}").unwrap(), "=?UTF-8?B?w6k=?=");
     }
 
@@ -265,7 +281,10 @@ mod tests {
         let at_limit = "x".repeat(USER_METADATA_BYTES_MAX - 1);
         assert!(attributes(&map(&[("x-amz-meta-a", &at_limit)]), None).is_ok());
         let above = at_limit + "x";
-        assert_eq!(attributes(&map(&[("x-amz-meta-a", &above)]), None).unwrap_err().code, "MetadataTooLarge");
+        assert_eq!(
+            attributes(&map(&[("x-amz-meta-a", &above)]), None).unwrap_err().code,
+            "MetadataTooLarge"
+        );
     }
 
     #[test]
@@ -275,7 +294,11 @@ mod tests {
             assert_eq!(redirect(location).unwrap().as_deref(), Some(location.as_bytes()));
         }
         for location in ["a", "javascript:a", "httpx://a"] {
-            assert_eq!(redirect(location).unwrap_err().code, "InvalidRedirectLocation", "{location}");
+            assert_eq!(
+                redirect(location).unwrap_err().code,
+                "InvalidRedirectLocation",
+                "{location}"
+            );
         }
     }
 }

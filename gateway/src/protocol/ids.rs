@@ -15,8 +15,9 @@ pub(crate) const NULL_VERSION: &str = "null";
 
 /// Returns the version that an id names in a bucket with these settings.
 ///
-/// A text that is no id names a version that no key has. So OM is asked in any case, and says if the bucket's settings are
-/// old: the id may come from another gateway that knew newer ones. Then [`check_version_id`] decides.
+/// A text that is no id names a version that no key has. So OM is asked in any case, and says if
+/// the bucket's settings are old: the id may come from another gateway that knew newer ones. Then
+/// [`check_version_id`] decides.
 pub(crate) fn version_name(
     id: Option<&str>,
     bucket: &BucketSettings,
@@ -24,7 +25,9 @@ pub(crate) fn version_name(
     match id {
         None => Ok(None),
         Some(NULL_VERSION) => Ok(Some(VersionName::Null)),
-        Some("") => Err(S3Error::invalid_argument("Version id cannot be the empty string", "versionId", "")),
+        Some("") => {
+            Err(S3Error::invalid_argument("Version id cannot be the empty string", "versionId", ""))
+        }
         Some(id) => {
             let order = bucket.versioning.and_then(|versioning| versioning.id_key.decode(id));
             Ok(Some(VersionName::Id(order.unwrap_or_default())))
@@ -38,7 +41,9 @@ pub(crate) fn check_version_id(
     bucket: &BucketSettings,
     parameter: &str,
 ) -> Result<(), S3Error> {
-    let is_id = |id: &str| bucket.versioning.is_some_and(|versioning| versioning.id_key.decode(id).is_some());
+    let is_id = |id: &str| {
+        bucket.versioning.is_some_and(|versioning| versioning.id_key.decode(id).is_some())
+    };
     match id {
         Some(id) if id != NULL_VERSION && !is_id(id) => {
             Err(S3Error::invalid_argument("Invalid version id specified", parameter, id))
@@ -63,14 +68,14 @@ pub(crate) fn part_number(text: &str) -> Result<u32, S3Error> {
     })
 }
 
-/// Parses an upload id. A text that is none names an upload that nobody has, so that OM and the authorizer answer it like an
-/// unknown one.
+/// Parses an upload id. A text that is none names an upload that nobody has, so that OM and the
+/// authorizer answer it like an unknown one.
 pub(crate) fn upload_id(text: &str) -> WriteId {
     text.parse().unwrap_or_default()
 }
 
-/// Returns the continuation token for a place in a listing. Clients cannot interpret it. It fits any listing,
-/// because it only names a place in byte order.
+/// Returns the continuation token for a place in a listing. Clients cannot interpret it. It fits
+/// any listing, because it only names a place in byte order.
 pub(crate) fn write_token(after: &str) -> String {
     URL_SAFE_NO_PAD.encode(after)
 }
@@ -79,7 +84,11 @@ pub(crate) fn write_token(after: &str) -> String {
 pub(crate) fn read_token(token: &str) -> Result<String, S3Error> {
     let bytes = URL_SAFE_NO_PAD.decode(token).ok();
     bytes.and_then(|bytes| String::from_utf8(bytes).ok()).ok_or_else(|| {
-        S3Error::invalid_argument("The continuation token provided is incorrect", "continuation-token", token)
+        S3Error::invalid_argument(
+            "The continuation token provided is incorrect",
+            "continuation-token",
+            token,
+        )
     })
 }
 

@@ -1,8 +1,8 @@
 //! Lifecycle rules as XML, and `x-amz-expiration`.
 //!
-//! Rules delete data, so a document is refused as a whole if any part of it is not understood or not implemented. Codes and
-//! messages are those of AWS. Its documentation demands 30 days before a transition to `STANDARD_IA` or `ONEZONE_IA`, but in 2026
-//! it accepted fewer, and so do we.
+//! Rules delete data, so a document is refused as a whole if any part of it is not understood or
+//! not implemented. Codes and messages are those of AWS. Its documentation demands 30 days before a
+//! transition to `STANDARD_IA` or `ONEZONE_IA`, but in 2026 it accepted fewer, and so do we.
 //!
 //! Not here: what the rules mean ([`wire::lifecycle`]).
 
@@ -12,7 +12,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use wire::clock::UnixMs;
 use wire::lifecycle::{
-    Day, Due, Expiration, Filter, FilterForm, Lifecycle, NoncurrentExpiration, Rule, Transition, When,
+    Day, Due, Expiration, Filter, FilterForm, Lifecycle, NoncurrentExpiration, Rule, Transition,
+    When,
 };
 use wire::om::StorageClass;
 
@@ -30,7 +31,8 @@ const ID_MAX: usize = 255;
 /// Maximum of `NewerNoncurrentVersions`, as on AWS.
 const KEEP_MAX: u32 = 100;
 /// The characters of an id that are encoded in `x-amz-expiration`.
-const ENCODED_IN_ID: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const ENCODED_IN_ID: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// Returns the only child with this name.
 fn only<'a>(element: &'a Element, name: &'static str) -> Result<Option<&'a Element>, S3Error> {
@@ -41,8 +43,8 @@ fn only<'a>(element: &'a Element, name: &'static str) -> Result<Option<&'a Eleme
     }
 }
 
-/// Refuses text where elements belong, and elements where text belongs. Without this, a filter that is not understood would
-/// name the whole bucket.
+/// Refuses text where elements belong, and elements where text belongs. Without this, a filter that
+/// is not understood would name the whole bucket.
 fn check_shape(element: &Element) -> Result<(), S3Error> {
     const PARENTS: [&str; 9] = [
         "Rule",
@@ -65,7 +67,9 @@ fn check_shape(element: &Element) -> Result<(), S3Error> {
 /// Refuses an element with children that are not in this list.
 fn check_children(element: &Element, known: &[&str]) -> Result<(), S3Error> {
     match element.children.iter().find(|child| !known.contains(&child.name.as_str())) {
-        Some(child) => Err(S3Error::malformed_xml(format!("{} cannot contain {}", element.name, child.name))),
+        Some(child) => {
+            Err(S3Error::malformed_xml(format!("{} cannot contain {}", element.name, child.name)))
+        }
         None => Ok(()),
     }
 }
@@ -80,7 +84,9 @@ fn days(element: &Element, action: &str) -> Result<u32, S3Error> {
     let message = match number::<i32>(element)? {
         days @ 1.. => return Ok(days.unsigned_abs()),
         0 if action.ends_with("Transition") => return Ok(0),
-        _ if action.ends_with("Transition") => format!("'{name}' in {action} action must be nonnegative"),
+        _ if action.ends_with("Transition") => {
+            format!("'{name}' in {action} action must be nonnegative")
+        }
         _ => format!("'{name}' for {action} action must be a positive integer"),
     };
     Err(S3Error::invalid_argument(message, name, &element.text))
@@ -89,7 +95,8 @@ fn days(element: &Element, action: &str) -> Result<u32, S3Error> {
 /// Reads a date, which must be a midnight.
 fn date(element: &Element) -> Result<UnixMs, S3Error> {
     let text = element.text.trim();
-    let ms = auth::parse_iso_time(text).or_else(|| auth::parse_iso_time(&format!("{text}T00:00:00Z")));
+    let ms =
+        auth::parse_iso_time(text).or_else(|| auth::parse_iso_time(&format!("{text}T00:00:00Z")));
     let ms = ms.and_then(|ms| u64::try_from(ms).ok());
     match ms.ok_or_else(|| element.needs("a date like 2030-01-31T00:00:00Z"))? {
         ms if ms % Day::REAL.ms() == 0 => Ok(ms),
@@ -104,8 +111,9 @@ pub(crate) fn read(root: &Element, new_id: impl Fn() -> String) -> Result<Lifecy
         return Err(root.needs(&format!("1 to {RULES_MAX} Rule elements")));
     }
 
-    let read =
-        |(rule, number)| read_rule(rule, &new_id).map_err(|refusal| naming_rule(refusal, rule, number));
+    let read = |(rule, number)| {
+        read_rule(rule, &new_id).map_err(|refusal| naming_rule(refusal, rule, number))
+    };
     let rules: Vec<Rule> = root.children.iter().zip(1..).map(read).collect::<Result<_, _>>()?;
 
     let mut seen = BTreeSet::new();
@@ -116,7 +124,8 @@ pub(crate) fn read(root: &Element, new_id: impl Fn() -> String) -> Result<Lifecy
     Ok(Lifecycle { rules, minimum_size_varies: false })
 }
 
-/// Adds the number and the id of a rule to a MalformedXML error. Other errors keep the exact words of AWS.
+/// Adds the number and the id of a rule to a MalformedXML error. Other errors keep the exact words
+/// of AWS.
 fn naming_rule(mut refusal: S3Error, rule: &Element, number: usize) -> S3Error {
     if refusal.code == "MalformedXML" {
         refusal.message += &match rule.child_text("ID").filter(|id| !id.is_empty()) {
@@ -163,16 +172,24 @@ fn read_rule(rule: &Element, new_id: &impl Fn() -> String) -> Result<Rule, S3Err
     };
     let expiration = only(rule, "Expiration")?.map(read_expiration).transpose()?;
     let noncurrent = only(rule, "NoncurrentVersionExpiration")?.map(read_noncurrent).transpose()?;
-    let abort_upload_days = only(rule, "AbortIncompleteMultipartUpload")?.map(read_abort).transpose()?;
+    let abort_upload_days =
+        only(rule, "AbortIncompleteMultipartUpload")?.map(read_abort).transpose()?;
     let (current, older) =
         (read_steps(rule, "Transition")?, read_steps(rule, "NoncurrentVersionTransition")?);
     check_steps("Transition", &current, expiration.and_then(when_expired))?;
     check_steps("NoncurrentVersionTransition", &older, noncurrent.map(When::Noncurrent))?;
     let steps = [current, older].concat();
-    if expiration.is_none() && noncurrent.is_none() && abort_upload_days.is_none() && steps.is_empty() {
-        return Err(S3Error::invalid_request("At least one action needs to be specified in a rule"));
+    if expiration.is_none()
+        && noncurrent.is_none()
+        && abort_upload_days.is_none()
+        && steps.is_empty()
+    {
+        return Err(S3Error::invalid_request(
+            "At least one action needs to be specified in a rule",
+        ));
     }
-    let is_about_data = !filter.tags.is_empty() || filter.size_above.is_some() || filter.size_below.is_some();
+    let is_about_data =
+        !filter.tags.is_empty() || filter.size_above.is_some() || filter.size_below.is_some();
     let needs_no_data = [
         ("AbortIncompleteMultipartUpload", abort_upload_days.is_some()),
         ("ExpiredObjectDeleteMarker", matches!(expiration, Some(Expiration::LoneMarkers(_)))),
@@ -210,7 +227,8 @@ fn read_filter(filter: &Element) -> Result<Filter, S3Error> {
 }
 
 fn read_expiration(expiration: &Element) -> Result<Expiration, S3Error> {
-    let malformed = || expiration.needs("one of Days, Date and ExpiredObjectDeleteMarker (true or false)");
+    let malformed =
+        || expiration.needs("one of Days, Date and ExpiredObjectDeleteMarker (true or false)");
     let [only] = expiration.children.as_slice() else { return Err(malformed()) };
     match (only.name.as_str(), only.text.trim()) {
         ("Days", _) => days(only, "Expiration").map(Expiration::Days),
@@ -248,8 +266,8 @@ fn read_abort(abort: &Element) -> Result<u32, S3Error> {
     }
 }
 
-/// The storage classes that a transition can name, from warm to cold, and how many days an object must stay in each before the same
-/// rule moves it on.
+/// The storage classes that a transition can name, from warm to cold, and how many days an object
+/// must stay in each before the same rule moves it on.
 const COLDER_CLASSES: [(&str, u64); 6] = [
     ("STANDARD_IA", 30),
     ("INTELLIGENT_TIERING", 0),
@@ -289,8 +307,9 @@ impl Step {
     /// Refuses the classes whose objects must be restored before they can be read.
     fn known(self) -> Result<Transition, S3Error> {
         let (name, _) = COLDER_CLASSES[self.class];
-        let class = StorageClass::from_name(name)
-            .ok_or_else(|| S3Error::not_implemented(&format!("a transition to the storage class {name}")))?;
+        let class = StorageClass::from_name(name).ok_or_else(|| {
+            S3Error::not_implemented(&format!("a transition to the storage class {name}"))
+        })?;
         Ok(Transition { class, when: self.when })
     }
 }
@@ -316,19 +335,21 @@ fn time_of(when: When) -> (&'static str, u64) {
     }
 }
 
-/// Checks that the transitions of a rule lead to colder and colder classes, and that versions expire after them.
+/// Checks that the transitions of a rule lead to colder and colder classes, and that versions
+/// expire after them.
 fn check_steps(action: &str, steps: &[Step], expired: Option<When>) -> Result<(), S3Error> {
     let mut steps = steps.to_vec();
     steps.sort_by_key(|step| step.class);
     if steps.windows(2).any(|pair| pair[0].class == pair[1].class) {
-        let message = format!("'StorageClass' must be different for '{action}' actions in same 'Rule'");
+        let message =
+            format!("'StorageClass' must be different for '{action}' actions in same 'Rule'");
         return Err(S3Error::invalid_request(message));
     }
     let Some(last) = steps.last() else { return Ok(()) };
     let (unit, last) = time_of(last.when);
     if steps.iter().map(|step| step.when).chain(expired).any(|when| time_of(when).0 != unit) {
-        let message =
-            "Found mixed 'Date' and 'Days' based Expiration and Transition actions in lifecycle rule";
+        let message = "Found mixed 'Date' and 'Days' based Expiration and Transition actions in \
+                       lifecycle rule";
         return Err(S3Error::invalid_request(message));
     }
     let refuse = |message: String, time: u64| {
@@ -337,7 +358,8 @@ fn check_steps(action: &str, steps: &[Step], expired: Option<When>) -> Result<()
     };
     for pair in steps.windows(2) {
         let ((_, before), (_, after)) = (time_of(pair[0].when), time_of(pair[1].when));
-        let ((warmer, stay), (colder, _)) = (COLDER_CLASSES[pair[0].class], COLDER_CLASSES[pair[1].class]);
+        let ((warmer, stay), (colder, _)) =
+            (COLDER_CLASSES[pair[0].class], COLDER_CLASSES[pair[1].class]);
         let distance = match unit {
             _ if after <= before => "greater than".to_owned(),
             "Date" => continue,
@@ -351,7 +373,8 @@ fn check_steps(action: &str, steps: &[Step], expired: Option<When>) -> Result<()
         Some((_, expired)) if expired <= last => {
             let expiration = action.replace("Transition", "Expiration");
             let message = format!(
-                "'{unit}' in the {expiration} action must be greater than '{unit}' in the {action} action"
+                "'{unit}' in the {expiration} action must be greater than '{unit}' in the \
+                 {action} action"
             );
             refuse(message, expired)
         }
@@ -377,7 +400,8 @@ pub fn read_file(text: &[u8]) -> Result<Lifecycle, String> {
     read.map_err(|error| format!("{}: {}", error.code, error.message))
 }
 
-/// Returns the elements that stand for a field in the JSON of `aws s3api`. It has the plural of S3's names for lists.
+/// Returns the elements that stand for a field in the JSON of `aws s3api`. It has the plural of
+/// S3's names for lists.
 fn of_json(name: &str, value: &Value) -> Vec<Element> {
     let element = Element { name: name.to_owned(), ..Element::default() };
     let text = |text: String| vec![Element { text, ..element.clone() }];
@@ -410,7 +434,9 @@ pub(crate) fn write(lifecycle: &Lifecycle, xml: &mut XmlWriter) {
             match expiration {
                 Expiration::Days(days) => xml.number("Days", days.into()),
                 Expiration::Date(at_ms) => xml.text("Date", &iso_date(at_ms)),
-                Expiration::LoneMarkers(is_removed) => xml.boolean("ExpiredObjectDeleteMarker", is_removed),
+                Expiration::LoneMarkers(is_removed) => {
+                    xml.boolean("ExpiredObjectDeleteMarker", is_removed)
+                }
             }
             xml.close("Expiration");
         }
@@ -443,7 +469,10 @@ pub(crate) fn write(lifecycle: &Lifecycle, xml: &mut XmlWriter) {
     xml.close("LifecycleConfiguration");
 }
 
-fn write_noncurrent(NoncurrentExpiration { days, keep }: NoncurrentExpiration, xml: &mut XmlWriter) {
+fn write_noncurrent(
+    NoncurrentExpiration { days, keep }: NoncurrentExpiration,
+    xml: &mut XmlWriter,
+) {
     xml.number("NoncurrentDays", days.into());
     if let Some(keep) = keep {
         xml.number("NewerNoncurrentVersions", keep.into());
@@ -493,12 +522,29 @@ mod tests {
     #[test]
     fn rules_come_back_as_they_were_written() {
         let rules = [
-            "<ID>old</ID><Prefix>a&amp;b/</Prefix><Status>Disabled</Status><Expiration><Date>2023-01-01T00:00:00.000Z</Date></Expiration>",
-            "<ID>all</ID><Filter></Filter><Status>Enabled</Status><Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration><NoncurrentVersionExpiration><NoncurrentDays>3</NoncurrentDays><NewerNoncurrentVersions>5</NewerNoncurrentVersions></NoncurrentVersionExpiration><AbortIncompleteMultipartUpload><DaysAfterInitiation>7</DaysAfterInitiation></AbortIncompleteMultipartUpload>",
-            "<ID>one</ID><Filter><Tag><Key>k</Key><Value>v</Value></Tag></Filter><Status>Enabled</Status><Expiration><Days>31</Days></Expiration>",
-            "<ID>and</ID><Filter><And><Prefix>p</Prefix><Tag><Key>k</Key><Value></Value></Tag><ObjectSizeGreaterThan>1</ObjectSizeGreaterThan><ObjectSizeLessThan>9</ObjectSizeLessThan></And></Filter><Status>Enabled</Status><Expiration><Days>1</Days></Expiration>",
-            "<ID>moves</ID><Filter></Filter><Status>Enabled</Status><Expiration><Days>61</Days></Expiration><Transition><Days>30</Days><StorageClass>STANDARD_IA</StorageClass></Transition><Transition><Days>60</Days><StorageClass>GLACIER_IR</StorageClass></Transition><NoncurrentVersionTransition><NoncurrentDays>0</NoncurrentDays><NewerNoncurrentVersions>2</NewerNoncurrentVersions><StorageClass>ONEZONE_IA</StorageClass></NoncurrentVersionTransition>",
-            "<ID>date</ID><Filter></Filter><Status>Enabled</Status><Transition><Date>2023-01-01T00:00:00.000Z</Date><StorageClass>INTELLIGENT_TIERING</StorageClass></Transition>",
+            "<ID>old</ID><Prefix>a&amp;b/</Prefix><Status>Disabled</Status><Expiration>\
+             <Date>2023-01-01T00:00:00.000Z</Date></Expiration>",
+            "<ID>all</ID><Filter></Filter><Status>Enabled</Status><Expiration>\
+             <ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>\
+             <NoncurrentVersionExpiration><NoncurrentDays>3</NoncurrentDays>\
+             <NewerNoncurrentVersions>5</NewerNoncurrentVersions></NoncurrentVersionExpiration>\
+             <AbortIncompleteMultipartUpload><DaysAfterInitiation>7</DaysAfterInitiation>\
+             </AbortIncompleteMultipartUpload>",
+            "<ID>one</ID><Filter><Tag><Key>k</Key><Value>v</Value></Tag></Filter>\
+             <Status>Enabled</Status><Expiration><Days>31</Days></Expiration>",
+            "<ID>and</ID><Filter><And><Prefix>p</Prefix><Tag><Key>k</Key><Value></Value></Tag>\
+             <ObjectSizeGreaterThan>1</ObjectSizeGreaterThan>\
+             <ObjectSizeLessThan>9</ObjectSizeLessThan></And></Filter><Status>Enabled</Status>\
+             <Expiration><Days>1</Days></Expiration>",
+            "<ID>moves</ID><Filter></Filter><Status>Enabled</Status><Expiration><Days>61</Days>\
+             </Expiration><Transition><Days>30</Days><StorageClass>STANDARD_IA</StorageClass>\
+             </Transition><Transition><Days>60</Days><StorageClass>GLACIER_IR</StorageClass>\
+             </Transition><NoncurrentVersionTransition><NoncurrentDays>0</NoncurrentDays>\
+             <NewerNoncurrentVersions>2</NewerNoncurrentVersions>\
+             <StorageClass>ONEZONE_IA</StorageClass></NoncurrentVersionTransition>",
+            "<ID>date</ID><Filter></Filter><Status>Enabled</Status><Transition>\
+             <Date>2023-01-01T00:00:00.000Z</Date>\
+             <StorageClass>INTELLIGENT_TIERING</StorageClass></Transition>",
         ];
         let rules: String = rules.iter().map(|rule| format!("<Rule>{rule}</Rule>")).collect();
         let lifecycle = parsed(&rules).unwrap();
@@ -536,20 +582,25 @@ mod tests {
             (rule("<Expiration><Date>2023-13-01</Date></Expiration>"), "MalformedXML"),
             (
                 rule(
-                    "<Expiration><Days>1</Days><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>",
+                    "<Expiration><Days>1</Days>\
+                     <ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>",
                 ),
                 "MalformedXML",
             ),
             (rule(&format!("{DAY}<NoncurrentVersionExpiration/>")), "MalformedXML"),
             (
                 rule(
-                    "<NoncurrentVersionExpiration><NewerNoncurrentVersions>1</NewerNoncurrentVersions></NoncurrentVersionExpiration>",
+                    "<NoncurrentVersionExpiration>\
+                     <NewerNoncurrentVersions>1</NewerNoncurrentVersions>\
+                     </NoncurrentVersionExpiration>",
                 ),
                 "MalformedXML",
             ),
             (
                 rule(
-                    "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays><NewerNoncurrentVersions>101</NewerNoncurrentVersions></NoncurrentVersionExpiration>",
+                    "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays>\
+                     <NewerNoncurrentVersions>101</NewerNoncurrentVersions>\
+                     </NoncurrentVersionExpiration>",
                 ),
                 "InvalidArgument",
             ),
@@ -561,14 +612,19 @@ mod tests {
             (filter(&format!("<And>{}{}</And>", tag("k"), tag("k"))), "InvalidRequest"),
             (
                 format!(
-                    "<Rule><Filter>{}</Filter>{ENABLED}<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration></Rule>",
+                    "<Rule><Filter>{}</Filter>{ENABLED}<Expiration>\
+                     <ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>\
+                     </Rule>",
                     tag("k")
                 ),
                 "InvalidRequest",
             ),
             (format!("<Rule><Filter>logs/</Filter>{ENABLED}{DAY}</Rule>"), "MalformedXML"),
             (
-                format!("<Rule><Filter><Prefix><Prefix>a</Prefix></Prefix></Filter>{ENABLED}{DAY}</Rule>"),
+                format!(
+                    "<Rule><Filter><Prefix><Prefix>a</Prefix></Prefix>\
+                     </Filter>{ENABLED}{DAY}</Rule>"
+                ),
                 "MalformedXML",
             ),
         ] {
@@ -589,8 +645,8 @@ mod tests {
         };
         let date = "<Date>2023-01-01T00:00:00Z</Date>";
         let expire = |days: i32| format!("<Expiration><Days>{days}</Days></Expiration>");
-        let expire_older =
-            "<NoncurrentVersionExpiration><NoncurrentDays>5</NoncurrentDays></NoncurrentVersionExpiration>";
+        let expire_older = "<NoncurrentVersionExpiration><NoncurrentDays>5</NoncurrentDays>\
+                            </NoncurrentVersionExpiration>";
         for (actions, code) in [
             (days("GLACIER_IR", 0) + &expire(1), None),
             (days("STANDARD_IA", 7) + &days("GLACIER_IR", 37), None),
@@ -625,8 +681,9 @@ mod tests {
     fn files_have_the_forms_that_people_have() {
         let json = br#"{"Rules": [{"ID": "a", "Status": "Enabled", "Expiration": {"Days": 3}, "Filter": {"And": {"Prefix": "p",
             "Tags": [{"Key": "k", "Value": "v"}]}}}], "TransitionDefaultMinimumObjectSize": "all_storage_classes_128K"}"#;
-        let xml = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Expiration><Days>3</Days></Expiration>\
-            <Filter><And><Prefix>p</Prefix><Tag><Key>k</Key><Value>v</Value></Tag></And></Filter></Rule></LifecycleConfiguration>";
+        let xml = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Expiration>\
+                   <Days>3</Days></Expiration><Filter><And><Prefix>p</Prefix><Tag><Key>k</Key>\
+                   <Value>v</Value></Tag></And></Filter></Rule></LifecycleConfiguration>";
         let rules = read_file(json).unwrap();
         assert_eq!(rules.rules[0].filter.tags.len(), 1);
         assert_eq!(read_file(xml.as_bytes()), Ok(rules));
@@ -637,7 +694,8 @@ mod tests {
 
     #[test]
     fn clients_hear_the_date_and_the_rule() {
-        let lifecycle = parsed(&format!("<Rule><ID>a b\"c_1</ID><Prefix/>{ENABLED}{DAY}</Rule>")).unwrap();
+        let lifecycle =
+            parsed(&format!("<Rule><ID>a b\"c_1</ID><Prefix/>{ENABLED}{DAY}</Rule>")).unwrap();
         let due = Due { at_ms: 1_356_048_000_000, rule: 0 };
         let shown = "expiry-date=\"Fri, 21 Dec 2012 00:00:00 GMT\", rule-id=\"a%20b%22c_1\"";
         assert_eq!(expiration(&lifecycle, due), shown);

@@ -50,9 +50,9 @@ impl Encoding {
 }
 
 impl Encoding {
-    /// Like [`Self::show`], but encodes only what it must. This is for the prefix in ListObjects: botocore
-    /// requests the encoding but does not decode the prefix, so its callers should see most prefixes
-    /// unchanged.
+    /// Like [`Self::show`], but encodes only what it must. This is for the prefix in ListObjects:
+    /// botocore requests the encoding but does not decode the prefix, so its callers should see
+    /// most prefixes unchanged.
     pub(crate) fn show_barely(self, name: &str) -> Cow<'_, str> {
         match self {
             Self::Plain => name.into(),
@@ -74,8 +74,8 @@ impl Encoding {
     }
 }
 
-/// Returns the maximum number of entries in a page, from `max-keys` or a similar parameter. Larger numbers
-/// are reduced to the largest page.
+/// Returns the maximum number of entries in a page, from `max-keys` or a similar parameter. Larger
+/// numbers are reduced to the largest page.
 pub(crate) fn page_size(query: &Query, name: &'static str) -> Result<u32, S3Error> {
     let Some(text) = query.get_set(name) else { return Ok(LIST_ENTRIES_MAX) };
     match text.parse::<i32>() {
@@ -106,8 +106,8 @@ pub(crate) fn name_parameter(query: &Query, name: &'static str) -> Result<String
     Ok(text.to_owned())
 }
 
-/// Returns the place after which a listing continues. If the marker lies inside a common prefix, the whole
-/// prefix is skipped, as on AWS.
+/// Returns the place after which a listing continues. If the marker lies inside a common prefix,
+/// the whole prefix is skipped, as on AWS.
 pub(crate) fn place_after<'a>(marker: &'a str, prefix: &str, delimiter: &str) -> &'a str {
     let rest = marker.strip_prefix(prefix).filter(|_| !delimiter.is_empty());
     match rest.and_then(|rest| rest.find(delimiter)) {
@@ -147,7 +147,11 @@ mod tests {
             ("max-keys=-1", Err("InvalidArgument")),
             ("max-keys=blah", Err("InvalidArgument")),
         ] {
-            assert_eq!(page_size(&query(text), "max-keys").map_err(|error| error.code), expected, "{text}");
+            assert_eq!(
+                page_size(&query(text), "max-keys").map_err(|error| error.code),
+                expected,
+                "{text}"
+            );
         }
     }
 
@@ -162,7 +166,11 @@ mod tests {
             ("a--b", "", "--", "a--"),
             ("", "a", "/", ""),
         ] {
-            assert_eq!(place_after(marker, prefix, delimiter), place, "{marker} {prefix} {delimiter}");
+            assert_eq!(
+                place_after(marker, prefix, delimiter),
+                place,
+                "{marker} {prefix} {delimiter}"
+            );
         }
     }
 

@@ -70,14 +70,16 @@ pub(super) fn of_headers(
 ) -> Result<(Option<Retention>, Option<bool>), S3Error> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("").trim());
     let incomplete = |name| {
-        let message = "x-amz-object-lock-retain-until-date and x-amz-object-lock-mode must both be supplied";
+        let message =
+            "x-amz-object-lock-retain-until-date and x-amz-object-lock-mode must both be supplied";
         Err(S3Error::invalid_argument(message, name, ""))
     };
     let retention = match (text(MODE), text(UNTIL)) {
         (None, None) => None,
         (Some(given), until) => {
-            let mode = mode(given)
-                .ok_or_else(|| S3Error::invalid_argument("Unknown wormMode directive.", MODE, given))?;
+            let mode = mode(given).ok_or_else(|| {
+                S3Error::invalid_argument("Unknown wormMode directive.", MODE, given)
+            })?;
             let Some(until) = until else { return incomplete(UNTIL) };
             let until_ms = date(until).ok_or_else(|| {
                 let message = "The retain until date must be provided in ISO 8601 format";
@@ -91,14 +93,22 @@ pub(super) fn of_headers(
     let legal_hold = match text(LEGAL_HOLD) {
         None => None,
         Some(given) => Some(hold(given).ok_or_else(|| {
-            S3Error::invalid_argument("Legal Hold must be either of 'ON' or 'OFF'", LEGAL_HOLD, given)
+            S3Error::invalid_argument(
+                "Legal Hold must be either of 'ON' or 'OFF'",
+                LEGAL_HOLD,
+                given,
+            )
         })?),
     };
     Ok((retention, legal_hold))
 }
 
 /// Sets the headers that show the retention and legal hold of an object.
-pub(crate) fn set_headers(headers: &mut HeaderMap, retention: Option<Retention>, legal_hold: Option<bool>) {
+pub(crate) fn set_headers(
+    headers: &mut HeaderMap,
+    retention: Option<Retention>,
+    legal_hold: Option<bool>,
+) {
     if let Some(Retention { mode, until_ms }) = retention {
         set(headers, HeaderName::from_static(MODE), mode_name(mode));
         set(headers, HeaderName::from_static(UNTIL), &date_text(until_ms));
@@ -113,13 +123,14 @@ pub(crate) fn read_retention(root: &Element, now_ms: UnixMs) -> Result<Option<Re
     if root.children.is_empty() {
         return Ok(None);
     }
-    let (Some(given), Some(until)) = (root.child_text("Mode"), root.child_text("RetainUntilDate")) else {
+    let (Some(given), Some(until)) = (root.child_text("Mode"), root.child_text("RetainUntilDate"))
+    else {
         return Err(root.needs("Mode and RetainUntilDate"));
     };
     let (Some(mode), Some(until_ms)) = (mode(given), date(until)) else {
-        return Err(
-            root.needs("the Mode GOVERNANCE or COMPLIANCE, and a RetainUntilDate like 2030-01-31T00:00:00Z")
-        );
+        return Err(root.needs(
+            "the Mode GOVERNANCE or COMPLIANCE, and a RetainUntilDate like 2030-01-31T00:00:00Z",
+        ));
     };
     check_future(until_ms, now_ms, "RetainUntilDate", until)?;
     Ok(Some(Retention { mode, until_ms }))
@@ -150,8 +161,10 @@ pub(crate) fn read_configuration(root: &Element) -> Result<ObjectLock, S3Error> 
 }
 
 fn length(text: &str, max: u32) -> Result<u32, S3Error> {
-    let number: i64 =
-        text.trim().parse().map_err(|_| S3Error::malformed_xml("Days and Years must be whole numbers"))?;
+    let number: i64 = text
+        .trim()
+        .parse()
+        .map_err(|_| S3Error::malformed_xml("Days and Years must be whole numbers"))?;
     u32::try_from(number).ok().filter(|number| (1..=max).contains(number)).ok_or_else(|| {
         let message = if number < 1 {
             "Default retention period must be a positive integer value.".to_owned()
@@ -195,13 +208,18 @@ mod tests {
         };
         let rule = |inner: &str| {
             read(&format!(
-                "<ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>{inner}</DefaultRetention></Rule>"
+                "<ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule>\
+                 <DefaultRetention>{inner}</DefaultRetention></Rule>"
             ))
         };
-        let days =
-            ObjectLock { default_retention: Some((RetentionMode::Governance, RetentionPeriod::Days(3))) };
+        let days = ObjectLock {
+            default_retention: Some((RetentionMode::Governance, RetentionPeriod::Days(3))),
+        };
         assert_eq!(rule("<Mode>GOVERNANCE</Mode><Days>3</Days>"), Ok(days));
-        assert_eq!(read("<ObjectLockEnabled>Enabled</ObjectLockEnabled>"), Ok(ObjectLock::default()));
+        assert_eq!(
+            read("<ObjectLockEnabled>Enabled</ObjectLockEnabled>"),
+            Ok(ObjectLock::default())
+        );
         for malformed in ["", "<ObjectLockEnabled>Disabled</ObjectLockEnabled>", "<Rule/>"] {
             assert_eq!(read(malformed), Err("MalformedXML"), "{malformed}");
         }

@@ -1,10 +1,11 @@
 //! A line of a bucket's access log, in AWS's format.
 //!
-//! A line has 27 fields with blanks between them. `-` means that the value is not known or that the request has none.
+//! A line has 27 fields with blanks between them. `-` means that the value is not known or that the
+//! request has none.
 //!
 //! Invariants:
-//! * No text of a client can end its field or its line. Quotes, backslashes, control characters and everything beyond
-//!   ASCII are written as `%XX`, and outside of quotes blanks too.
+//! * No text of a client can end its field or its line. Quotes, backslashes, control characters and
+//!   everything beyond ASCII are written as `%XX`, and outside of quotes blanks too.
 //! * A line contains no signature, no session token and no encryption key.
 //!
 //! Not here: which requests are logged (see `bucket_log`).
@@ -22,16 +23,19 @@ use wire::limits::KEY_NAME_BYTES_MAX;
 
 use crate::protocol::response::{HOST_ID, RequestId};
 
-/// Maximum length of a client's text in bytes, before it is escaped. Otherwise a few requests could fill the memory.
+/// Maximum length of a client's text in bytes, before it is escaped. Otherwise a few requests could
+/// fill the memory.
 const TEXT_BYTES_MAX: usize = 4096;
-/// Maximum length of a host, a version id or another name in bytes, after it is escaped. The longest host with a port fits.
+/// Maximum length of a host, a version id or another name in bytes, after it is escaped. The
+/// longest host with a port fits.
 const NAME_BYTES_MAX: usize = 260;
 /// Characters that are escaped between quotes.
 const QUOTED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\');
 /// Characters that are escaped outside of quotes.
 const BARE: &AsciiSet = &QUOTED.add(b' ');
 /// Characters that are escaped in a key.
-const IN_KEY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+const IN_KEY: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 /// What a line says.
 #[derive(Debug, Clone)]
@@ -84,20 +88,24 @@ pub(crate) struct Head {
 impl Record {
     /// Returns the maximum length in bytes of a line about this key that has no [`Head`].
     pub(crate) fn key_line_bytes_max(key: &str) -> usize {
-        // Owner, requester, version and host are names. All other fields together are shorter than two more.
+        // Owner, requester, version and host are names. All other fields together are shorter than
+        // two more.
         3 * key.len().min(KEY_NAME_BYTES_MAX) + 6 * NAME_BYTES_MAX
     }
 
     /// Returns the line.
     pub(crate) fn line(&self) -> String {
-        let time = i64::try_from(self.received_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+        let time = i64::try_from(self.received_ms)
+            .ok()
+            .and_then(|ms| Timestamp::from_millisecond(ms).ok());
         let time = time.unwrap_or(Timestamp::MAX).strftime("[%d/%b/%Y:%H:%M:%S +0000]");
         // The list of DeleteObjects can have keys that are too long.
         let key = self
             .key
             .as_ref()
             .map(|key| escaped(&key.as_bytes()[..key.len().min(KEY_NAME_BYTES_MAX)], IN_KEY));
-        let quoted = |value: Option<&HeaderValue>| quoted(value.map_or(b"", |value| value.as_bytes()));
+        let quoted =
+            |value: Option<&HeaderValue>| quoted(value.map_or(b"", |value| value.as_bytes()));
         let none = || "-".to_owned();
         let (line, referer, user_agent) = match &self.head {
             Some(head) => (
@@ -164,7 +172,8 @@ fn bare(name: impl AsRef<[u8]>) -> String {
     text
 }
 
-/// Quotes a text without its credentials. A `Referer` has some if the page was opened by a presigned URL.
+/// Quotes a text without its credentials. A `Referer` has some if the page was opened by a
+/// presigned URL.
 fn quoted(text: &[u8]) -> String {
     format!("\"{}\"", escaped(&redact::urls(text), QUOTED))
 }
@@ -212,9 +221,10 @@ mod tests {
         let record = record("GET /shop/a%20b HTTP/1.1");
         assert_eq!(
             record.line(),
-            "main shop [02/Jan/2026:02:57:25 +0000] 192.0.2.3 alt 9E3779B97F4A7C15 REST.GET.OBJECT a%20b/%22%C3%A4%0A \
-             \"GET /shop/a%20b HTTP/1.1\" 206 - 5 10 7 3 \"-\" \"aws-cli/2.0 (x)\" - ZmVycm96b25l SigV4 \
-             ECDHE-RSA-AES128-GCM-SHA256 AuthHeader shop.localhost:9000 TLSv1.2 - Yes -\n"
+            "main shop [02/Jan/2026:02:57:25 +0000] 192.0.2.3 alt 9E3779B97F4A7C15 \
+             REST.GET.OBJECT a%20b/%22%C3%A4%0A \"GET /shop/a%20b HTTP/1.1\" 206 - 5 10 7 3 \
+             \"-\" \"aws-cli/2.0 (x)\" - ZmVycm96b25l SigV4 ECDHE-RSA-AES128-GCM-SHA256 \
+             AuthHeader shop.localhost:9000 TLSv1.2 - Yes -\n"
         );
         let part = Record {
             operation: "BATCH.DELETE.OBJECT".to_owned(),
@@ -231,8 +241,9 @@ mod tests {
         };
         assert_eq!(
             part.line(),
-            "main shop [02/Jan/2026:02:57:25 +0000] 192.0.2.3 - 9E3779B97F4A7C15 BATCH.DELETE.OBJECT a%20b/%22%C3%A4%0A \
-             - 403 AccessDenied - - - - - - null%20x%0A ZmVycm96b25l - - - shop.localhost:9000 - - - -\n"
+            "main shop [02/Jan/2026:02:57:25 +0000] 192.0.2.3 - 9E3779B97F4A7C15 \
+             BATCH.DELETE.OBJECT a%20b/%22%C3%A4%0A - 403 AccessDenied - - - - - - null%20x%0A \
+             ZmVycm96b25l - - - shop.localhost:9000 - - - -\n"
         );
     }
 
@@ -261,7 +272,10 @@ mod tests {
         let line = record.line();
         let pieces: Vec<&str> = line.split('"').collect();
         assert_eq!(pieces.len(), 7, "{line}");
-        assert_eq!((pieces[1], pieces[5]), ("GET /shop/%22a%5C HTTP/1.1", "x%22 - SigV4%09%5C%22 %FF"));
+        assert_eq!(
+            (pieces[1], pieces[5]),
+            ("GET /shop/%22a%5C HTTP/1.1", "x%22 - SigV4%09%5C%22 %FF")
+        );
         assert_eq!(pieces[3].len(), TEXT_BYTES_MAX);
         assert_eq!(line.matches('\n').count(), 1);
     }
@@ -276,7 +290,10 @@ mod tests {
                 "/b?x-amz-server-side-encryption-customer-key=a=&x-amz-server-side-encryption-customer-key-md5=b",
                 "/b?x-amz-server-side-encryption-customer-key=XXXXXXXX&x-amz-server-side-encryption-customer-key-md5=b",
             ),
-            ("https://a.test/?X-Amz-Signature=0a#top", "https://a.test/?X-Amz-Signature=XXXXXXXX#top"),
+            (
+                "https://a.test/?X-Amz-Signature=0a#top",
+                "https://a.test/?X-Amz-Signature=XXXXXXXX#top",
+            ),
             ("/b/signature?prefix=signature", "/b/signature?prefix=signature"),
         ] {
             assert_eq!(String::from_utf8_lossy(&redact::urls(text.as_bytes())), expected);

@@ -1,6 +1,7 @@
 //! The document that turns a bucket's access logs on: where they are written, and under which keys.
 //!
-//! Not here: where the document is kept (`bucket::config::logging`), the lines of a log (see `log_record`).
+//! Not here: where the document is kept (`bucket::config::logging`), the lines of a log (see
+//! `log_record`).
 
 use jiff::Timestamp;
 use wire::clock::UnixMs;
@@ -47,8 +48,10 @@ const DATE_SOURCES: [(&str, DateSource); 2] =
 pub(crate) fn read(root: &Element) -> Result<Option<Logging>, S3Error> {
     let [enabled] = children(root, ["LoggingEnabled"])?;
     let Some(enabled) = enabled else { return Ok(None) };
-    let [target, grants, prefix, format] =
-        children(enabled, ["TargetBucket", "TargetGrants", "TargetPrefix", "TargetObjectKeyFormat"])?;
+    let [target, grants, prefix, format] = children(
+        enabled,
+        ["TargetBucket", "TargetGrants", "TargetPrefix", "TargetObjectKeyFormat"],
+    )?;
     let (Some(target), Some(prefix)) = (target, prefix) else {
         return Err(enabled.needs("TargetBucket and TargetPrefix"));
     };
@@ -67,7 +70,9 @@ fn read_format(element: &Element) -> Result<KeyFormat, S3Error> {
             let [source] = children(partitioned, ["PartitionDateSource"])?;
             let parse = |source: &Element| {
                 let found = DATE_SOURCES.iter().find(|(name, _)| *name == source.text.trim());
-                found.map(|(_, source)| *source).ok_or_else(|| source.needs("EventTime or DeliveryTime"))
+                found
+                    .map(|(_, source)| *source)
+                    .ok_or_else(|| source.needs("EventTime or DeliveryTime"))
             };
             Ok(KeyFormat::Partitioned(source.map(parse).transpose()?))
         }
@@ -163,7 +168,8 @@ mod tests {
 
     fn enabled(more: &str) -> String {
         format!(
-            "<LoggingEnabled><TargetBucket>logs</TargetBucket><TargetPrefix>a/</TargetPrefix>{more}</LoggingEnabled>"
+            "<LoggingEnabled><TargetBucket>logs</TargetBucket>\
+             <TargetPrefix>a/</TargetPrefix>{more}</LoggingEnabled>"
         )
     }
 
@@ -173,9 +179,12 @@ mod tests {
 
     #[test]
     fn documents_are_kept_as_they_are_written() {
-        let grants = "<TargetGrants><Grant><Grantee xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:type=\"CanonicalUser\"><ID>alt</ID></Grantee><Permission>READ</Permission></Grant></TargetGrants>";
-        let by_day =
-            "<PartitionedPrefix><PartitionDateSource>EventTime</PartitionDateSource></PartitionedPrefix>";
+        let grants = "<TargetGrants><Grant><Grantee \
+                      xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" \
+                      xsi:type=\"CanonicalUser\"><ID>alt</ID></Grantee>\
+                      <Permission>READ</Permission></Grant></TargetGrants>";
+        let by_day = "<PartitionedPrefix><PartitionDateSource>EventTime</PartitionDateSource>\
+                      </PartitionedPrefix>";
         for document in [
             enabled(""),
             format("<SimplePrefix/>"),
@@ -200,16 +209,23 @@ mod tests {
             enabled("").replace("TargetPrefix", "Prefix"),
             format(""),
             format("<SimplePrefix/><PartitionedPrefix/>"),
-            format("<PartitionedPrefix><PartitionDateSource>now</PartitionDateSource></PartitionedPrefix>"),
+            format(
+                "<PartitionedPrefix><PartitionDateSource>now</PartitionDateSource>\
+                 </PartitionedPrefix>",
+            ),
         ] {
             assert_eq!(of(&document), Err("MalformedXML"), "{document}");
         }
-        assert_eq!(of(&enabled("").replace("logs", "No Bucket")), Err("InvalidTargetBucketForLogging"));
+        assert_eq!(
+            of(&enabled("").replace("logs", "No Bucket")),
+            Err("InvalidTargetBucketForLogging")
+        );
     }
 
     #[test]
     fn keys_have_the_forms_of_aws() {
-        let owner = UserInfo { id: UserId("main".to_owned()), display_name: String::new(), email: None };
+        let owner =
+            UserInfo { id: UserId("main".to_owned()), display_name: String::new(), email: None };
         let source = BucketInfo {
             id: BucketId(1),
             name: BucketName::new("shop").unwrap(),
@@ -234,7 +250,10 @@ mod tests {
         for (document, expected) in [
             (enabled(""), "a/2026-01-02-01-02-03-00000000000000FF"),
             (format("<SimplePrefix/>"), "a/2026-01-02-01-02-03-00000000000000FF"),
-            (by("DeliveryTime"), "a/main/us-east-1/shop/2026/01/02/2026-01-02-01-02-03-00000000000000FF"),
+            (
+                by("DeliveryTime"),
+                "a/main/us-east-1/shop/2026/01/02/2026-01-02-01-02-03-00000000000000FF",
+            ),
             (by("EventTime"), by_event),
             (format("<PartitionedPrefix/>"), by_event),
         ] {

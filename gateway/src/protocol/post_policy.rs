@@ -14,7 +14,8 @@ use crate::protocol::error::{S3Error, clip};
 use crate::protocol::form::Fields;
 
 /// Fields that need no condition. Those that begin with one of [`FREE_PREFIXES`] need none either.
-const FREE_FIELDS: [&str; 5] = ["awsaccesskeyid", "bucket", "policy", "signature", "x-amz-signature"];
+const FREE_FIELDS: [&str; 5] =
+    ["awsaccesskeyid", "bucket", "policy", "signature", "x-amz-signature"];
 const FREE_PREFIXES: [&str; 2] = ["x-ignore-", "x-amz-checksum-"];
 
 /// A policy whose form was checked.
@@ -58,8 +59,8 @@ impl Policy {
     /// Parses the base64 text of a policy.
     pub(crate) fn parse(text: &str) -> Result<Self, S3Error> {
         let document = STANDARD.decode(text.trim()).map_err(|_| malformed("Invalid base64."))?;
-        let document: Value =
-            serde_json::from_slice(&to_strict_json(&document)).map_err(|_| malformed("Invalid JSON."))?;
+        let document: Value = serde_json::from_slice(&to_strict_json(&document))
+            .map_err(|_| malformed("Invalid JSON."))?;
         let expiration = document.get("expiration").and_then(Value::as_str);
         let expiration = expiration.ok_or_else(|| malformed("Policy missing expiration."))?;
         let time = auth::parse_iso_time(expiration);
@@ -73,7 +74,8 @@ impl Policy {
         })
     }
 
-    /// Checks the fields of a form for this bucket. Returns the sizes that are allowed, if the policy limits them.
+    /// Checks the fields of a form for this bucket. Returns the sizes that are allowed, if the
+    /// policy limits them.
     pub(crate) fn check(
         &self,
         fields: &Fields,
@@ -94,9 +96,11 @@ impl Policy {
             let failed = |shown: &str| refused(&format!("Policy Condition failed: {shown}"));
             match condition {
                 Condition::Field { field, operator, value, shown } => {
-                    // As on AWS, conditions are about the values with the name of the file in them. For a field that only
-                    // describes the object, the signer may also allow the very text with the variable.
-                    let describes = field == "content-disposition" || field.starts_with("x-amz-meta-");
+                    // As on AWS, conditions are about the values with the name of the file in them.
+                    // For a field that only describes the object, the signer may also allow the
+                    // very text with the variable.
+                    let describes =
+                        field == "content-disposition" || field.starts_with("x-amz-meta-");
                     let is_signed_template = describes && fields.template(field) == Some(value);
                     if !is_signed_template && !operator.holds(field, value_of(field), value) {
                         return Err(failed(shown));
@@ -104,17 +108,23 @@ impl Policy {
                 }
                 Condition::Length(range) => {
                     let known = sizes.unwrap_or(SizeRange { min: 0, max: u64::MAX });
-                    sizes = Some(SizeRange { min: known.min.max(range.min), max: known.max.min(range.max) });
+                    sizes = Some(SizeRange {
+                        min: known.min.max(range.min),
+                        max: known.max.min(range.max),
+                    });
                 }
                 Condition::Never { shown } => return Err(failed(shown)),
             }
         }
         let is_covered = |name: &str| {
             let mut conditions = self.conditions.iter();
-            conditions.any(|condition| matches!(condition, Condition::Field { field, .. } if field == name))
+            conditions.any(
+                |condition| matches!(condition, Condition::Field { field, .. } if field == name),
+            )
         };
         let needs_none = |name: &str| {
-            FREE_FIELDS.contains(&name) || FREE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+            FREE_FIELDS.contains(&name)
+                || FREE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         };
         if !is_covered("bucket") {
             return Err(refused("Extra input fields: bucket"));
@@ -139,7 +149,8 @@ impl Operator {
     }
 }
 
-/// Rewrites what AWS's guide allows in a policy beyond JSON: a comma after the last item, and the escapes `\$` and `\v`.
+/// Rewrites what AWS's guide allows in a policy beyond JSON: a comma after the last item, and the
+/// escapes `\$` and `\v`.
 fn to_strict_json(document: &[u8]) -> Vec<u8> {
     let mut json = Vec::with_capacity(document.len());
     let mut is_in_string = false;
@@ -172,16 +183,20 @@ fn read_condition(condition: &Value) -> Result<Condition, S3Error> {
     match condition {
         Value::Object(properties) => {
             let mut properties = properties.iter();
-            let (Some((field, Value::String(value))), None) = (properties.next(), properties.next()) else {
-                let reason =
-                    "Invalid Simple-Condition: Simple-Conditions must have exactly one property specified.";
+            let (Some((field, Value::String(value))), None) =
+                (properties.next(), properties.next())
+            else {
+                let reason = "Invalid Simple-Condition: Simple-Conditions must have exactly one \
+                              property specified.";
                 return Err(malformed(reason));
             };
             Ok(field_condition("eq", Operator::Equals, field, value))
         }
         Value::Array(three) => match three.as_slice() {
             [Value::String(operator), first, second] => read_three(operator, first, second),
-            _ => Err(malformed("Invalid Condition: a condition has an operator and two arguments.")),
+            _ => {
+                Err(malformed("Invalid Condition: a condition has an operator and two arguments."))
+            }
         },
         _ => Err(malformed("Invalid Condition: a condition is an object or a list.")),
     }
@@ -193,7 +208,12 @@ fn read_three(operator: &str, first: &Value, second: &Value) -> Result<Condition
         "eq" => Operator::Equals,
         "starts-with" => Operator::StartsWith,
         "content-length-range" => return read_length(first, second),
-        _ => return Err(malformed(&format!("Invalid Condition: unknown operator {}.", clip(&name)))),
+        _ => {
+            return Err(malformed(&format!(
+                "Invalid Condition: unknown operator {}.",
+                clip(&name)
+            )));
+        }
     };
     let (Value::String(field), Value::String(value)) = (first, second) else {
         return Err(malformed("Invalid Condition: the field and its value must be strings."));
@@ -218,7 +238,9 @@ fn read_length(min: &Value, max: &Value) -> Result<Condition, S3Error> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let number = |value: &Value| text(value).parse::<i128>().ok();
     let (Some(low), Some(high)) = (number(min), number(max)) else {
-        return Ok(Condition::Never { shown: shown("content-length-range", &text(min), &text(max)) });
+        return Ok(Condition::Never {
+            shown: shown("content-length-range", &text(min), &text(max)),
+        });
     };
     match (u64::try_from(low), u64::try_from(high)) {
         (Ok(min), Ok(max)) => Ok(Condition::Length(SizeRange { min, max })),
@@ -226,7 +248,8 @@ fn read_length(min: &Value, max: &Value) -> Result<Condition, S3Error> {
     }
 }
 
-/// Writes a condition as errors show it. Operators and logs see these errors, so credentials are left out.
+/// Writes a condition as errors show it. Operators and logs see these errors, so credentials are
+/// left out.
 fn shown(operator: &str, first: &str, second: &str) -> String {
     let is_secret = auth::redact::is_credential(first.trim_start_matches('$'));
     let second = if is_secret { "***" } else { second };
@@ -238,7 +261,11 @@ fn malformed(reason: &str) -> S3Error {
 }
 
 fn refused(reason: &str) -> S3Error {
-    S3Error::new("AccessDenied", StatusCode::FORBIDDEN, format!("Invalid according to Policy: {reason}"))
+    S3Error::new(
+        "AccessDenied",
+        StatusCode::FORBIDDEN,
+        format!("Invalid according to Policy: {reason}"),
+    )
 }
 
 #[cfg(test)]
@@ -248,7 +275,9 @@ mod tests {
     const NOW_MS: UnixMs = 1_800_000_000_000;
 
     fn check(conditions: &str, fields: &[(&str, &str)]) -> Result<Option<SizeRange>, String> {
-        let policy = format!(r#"{{"expiration": "2027-02-01T12:00:00.000Z", "conditions": [{conditions}]}}"#);
+        let policy = format!(
+            r#"{{"expiration": "2027-02-01T12:00:00.000Z", "conditions": [{conditions}]}}"#
+        );
         check_policy(&policy, fields)
     }
 
@@ -272,17 +301,28 @@ mod tests {
         assert_eq!(check(upload, &free), Ok(None));
         for (conditions, fields, refusal) in [
             (upload, &[key, ("acl", "private")][..], "Extra input fields: acl"),
-            (upload, &[("key", "other/a")], r#"Policy Condition failed: ["starts-with", "$key", "user/"]"#),
+            (
+                upload,
+                &[("key", "other/a")],
+                r#"Policy Condition failed: ["starts-with", "$key", "user/"]"#,
+            ),
             (r#"["starts-with", "$key", ""]"#, &[key], "Extra input fields: bucket"),
             (r#"{"bucket": "c"}"#, &[key], r#"Policy Condition failed: ["eq", "$bucket", "c"]"#),
-            (r#"["eq", "bucket", "b"]"#, &[key], r#"Policy Condition failed: ["eq", "bucket", "b"]"#),
+            (
+                r#"["eq", "bucket", "b"]"#,
+                &[key],
+                r#"Policy Condition failed: ["eq", "bucket", "b"]"#,
+            ),
             (
                 r#"{"bucket": "b"}, {"X-Amz-Server-Side-Encryption-Customer-Key": "secret"}"#,
                 &[key],
                 r#"Policy Condition failed: ["eq", "$X-Amz-Server-Side-Encryption-Customer-Key", "***"]"#,
             ),
         ] {
-            assert_eq!(check(conditions, fields), Err(format!("403 Invalid according to Policy: {refusal}")));
+            assert_eq!(
+                check(conditions, fields),
+                Err(format!("403 Invalid according to Policy: {refusal}"))
+            );
         }
         // Names may have any case, values not.
         let mixed = r#"{"bUcKeT": "b"}, ["EQ", "$KeY", "user/a.txt"]"#;
@@ -295,11 +335,15 @@ mod tests {
 
     #[test]
     fn sizes_are_limited_by_all_ranges() {
-        let sizes =
-            |range: &str| check(&format!(r#"{{"bucket": "b"}}, {{"key": "k"}}, {range}"#), &[("key", "k")]);
+        let sizes = |range: &str| {
+            check(&format!(r#"{{"bucket": "b"}}, {{"key": "k"}}, {range}"#), &[("key", "k")])
+        };
         let range = |min, max| Ok(Some(SizeRange { min, max }));
         assert_eq!(sizes(r#"["content-length-range", 5, "10"]"#), range(5, 10));
-        assert_eq!(sizes(r#"["content-length-range", 5, 10], ["content-length-range", 0, 8]"#), range(5, 8));
+        assert_eq!(
+            sizes(r#"["content-length-range", 5, 10], ["content-length-range", 0, 8]"#),
+            range(5, 8)
+        );
         assert!(sizes(r#"["content-length-range", "test", "10"]"#).unwrap_err().starts_with("403"));
         for malformed in ["-1, 0", "0", "0, 1, 2"] {
             let refusal = sizes(&format!(r#"["content-length-range", {malformed}]"#)).unwrap_err();
@@ -334,7 +378,10 @@ mod tests {
         let conditions = r#"{"bucket": "b",}, ["eq", "$key", "\$\",]\\"] , "#;
         assert_eq!(check(conditions, &[("key", r#"$",]\"#)]), Ok(None));
         for malformed in [",", r#"{"bucket": "b"},,"#] {
-            assert!(check(malformed, &[("key", "k")]).unwrap_err().starts_with("400"), "{malformed}");
+            assert!(
+                check(malformed, &[("key", "k")]).unwrap_err().starts_with("400"),
+                "{malformed}"
+            );
         }
     }
 }

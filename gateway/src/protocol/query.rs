@@ -1,9 +1,10 @@
-//! Query parameters, decoded exactly once. A `+` means a space, as in HTML forms. Clients that send one, such
-//! as object_store, sign it as `%20`. In a path a `+` is a plus sign.
+//! Query parameters, decoded exactly once. A `+` means a space, as in HTML forms. Clients that send
+//! one, such as object_store, sign it as `%20`. In a path a `+` is a plus sign.
 //!
 //! Invariants:
 //! * Names and values are UTF-8. Any other query is refused before any work.
-//! * No name appears twice. A signature sorts equal names by value, so it does not protect their order.
+//! * No name appears twice. A signature sorts equal names by value, so it does not protect their
+//!   order.
 //!
 //! Not here: routing by parameters (see `routes`), signatures (auth reads the raw query).
 
@@ -13,8 +14,8 @@ use percent_encoding::percent_decode_str;
 
 use crate::protocol::error::S3Error;
 
-/// Maximum number of parameters in a request. AWS documents no limit, and no operation takes more than a
-/// dozen.
+/// Maximum number of parameters in a request. AWS documents no limit, and no operation takes more
+/// than a dozen.
 const PARAMETERS_MAX: usize = 128;
 
 /// A request's query.
@@ -39,7 +40,11 @@ impl Query {
         for piece in raw.unwrap_or("").split('&').filter(|piece| !piece.is_empty()) {
             let (name, value) = piece.split_once('=').unwrap_or((piece, ""));
             if parameters.len() == PARAMETERS_MAX {
-                return Err(S3Error::invalid_argument("The query has too many parameters.", "query", ""));
+                return Err(S3Error::invalid_argument(
+                    "The query has too many parameters.",
+                    "query",
+                    "",
+                ));
             }
             let parameter = Parameter { name: decode(name)?, value: decode(value)? };
             if parameters.iter().any(|other: &Parameter| other.name == parameter.name) {
@@ -76,7 +81,8 @@ impl Query {
 }
 
 fn decode(text: &str) -> Result<String, S3Error> {
-    let spaced = if text.contains('+') { Cow::Owned(text.replace('+', " ")) } else { Cow::Borrowed(text) };
+    let spaced =
+        if text.contains('+') { Cow::Owned(text.replace('+', " ")) } else { Cow::Borrowed(text) };
     match percent_decode_str(&spaced).decode_utf8() {
         Ok(decoded) => Ok(decoded.into_owned()),
         Err(_) => Err(S3Error::invalid_uri()),
@@ -103,7 +109,8 @@ mod tests {
         assert_eq!(Query::parse(Some("a=1&%61=2")).unwrap_err().code, "InvalidArgument");
         assert_eq!(Query::parse(Some("prefix=%ff")).unwrap_err().code, "InvalidURI");
         assert!(
-            Query::parse(Some(&(0..=PARAMETERS_MAX).map(|n| format!("{n}&")).collect::<String>())).is_err()
+            Query::parse(Some(&(0..=PARAMETERS_MAX).map(|n| format!("{n}&")).collect::<String>()))
+                .is_err()
         );
         assert_eq!(Query::parse(None).unwrap(), Query::default());
     }

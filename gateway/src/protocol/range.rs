@@ -1,8 +1,8 @@
 //! The `Range` header of GetObject and HeadObject, and `x-amz-copy-source-range`.
 //!
-//! S3 serves one range. A header that is not exactly one well-formed byte range is ignored, as HTTP demands.
-//! A well-formed range that contains no byte of the object is answered with 416, except for the last bytes of
-//! an empty object.
+//! S3 serves one range. A header that is not exactly one well-formed byte range is ignored, as HTTP
+//! demands. A well-formed range that contains no byte of the object is answered with 416, except
+//! for the last bytes of an empty object.
 
 use std::ops::Range;
 
@@ -39,9 +39,9 @@ impl ByteRange {
         }
     }
 
-    /// Returns the bytes that the range covers in an object of `size` bytes. An end beyond the object is cut
-    /// off. The last bytes of an empty object are an empty range and not an error, because readers that begin
-    /// at a file's footer ask for them without knowing the size.
+    /// Returns the bytes that the range covers in an object of `size` bytes. An end beyond the
+    /// object is cut off. The last bytes of an empty object are an empty range and not an error,
+    /// because readers that begin at a file's footer ask for them without knowing the size.
     pub(crate) fn resolve(self, size: u64) -> Result<Range<u64>, Unsatisfiable> {
         if size == 0 && matches!(self, Self::Last(1..)) {
             return Ok(0..0);
@@ -81,7 +81,10 @@ mod tests {
         assert_eq!(resolve("bytes=-1", 0), Some(Ok(0..0)));
         assert_eq!(resolve("bytes=-0", 0), Some(Err(Unsatisfiable)));
         assert_eq!(resolve("bytes=0-99999999999999999999999", 10), Some(Ok(0..10)));
-        assert_eq!(resolve("bytes=18446744073709551615-18446744073709551615", 10), Some(Err(Unsatisfiable)));
+        assert_eq!(
+            resolve("bytes=18446744073709551615-18446744073709551615", 10),
+            Some(Err(Unsatisfiable))
+        );
         for ignored in [
             "",
             "bytes",

@@ -1,5 +1,5 @@
-//! The conditions (`If-*` headers) of reads and of the source of a copy. They are checked here, against the
-//! version that OM returned.
+//! The conditions (`If-*` headers) of reads and of the source of a copy. They are checked here,
+//! against the version that OM returned.
 //!
 //! Not here: the conditions of writes (see `conditions`).
 
@@ -43,9 +43,9 @@ pub(crate) const COPY_SOURCE: ConditionHeaders = ConditionHeaders {
 };
 
 impl ConditionHeaders {
-    /// Checks the conditions by RFC 9110 section 13.2.2, as S3 documents it. If-Match takes precedence over
-    /// If-Unmodified-Since, and If-None-Match over If-Modified-Since. Malformed dates and dates in the future
-    /// are ignored.
+    /// Checks the conditions by RFC 9110 section 13.2.2, as S3 documents it. If-Match takes
+    /// precedence over If-Unmodified-Since, and If-None-Match over If-Modified-Since. Malformed
+    /// dates and dates in the future are ignored.
     pub(crate) fn decide(
         &self,
         headers: &HeaderMap,
@@ -69,16 +69,20 @@ impl ConditionHeaders {
         match text(self.if_none_match) {
             Some(list) if names(list, etag) => Verdict::NotModified,
             Some(_) => Verdict::Holds,
-            None if date(self.if_modified_since).is_some_and(|date| modified <= date) => Verdict::NotModified,
+            None if date(self.if_modified_since).is_some_and(|date| modified <= date) => {
+                Verdict::NotModified
+            }
             None => Verdict::Holds,
         }
     }
 }
 
-/// Whether a list of ETags contains this one, or is `*`. Items may be quoted or bare, weak or strong.
+/// Whether a list of ETags contains this one, or is `*`. Items may be quoted or bare, weak or
+/// strong.
 fn names(list: &str, etag: Etag) -> bool {
     list.split(',').map(str::trim).any(|item| {
-        item == "*" || Etag::parse(item.strip_prefix("W/").unwrap_or(item)).is_some_and(|item| item == etag)
+        item == "*"
+            || Etag::parse(item.strip_prefix("W/").unwrap_or(item)).is_some_and(|item| item == etag)
     })
 }
 
@@ -116,7 +120,10 @@ mod tests {
         assert_eq!(decide(&[("if-match", &ETAG.to_string())]), Verdict::Holds);
         assert_eq!(decide(&[("if-match", "*")]), Verdict::Holds);
         assert_eq!(decide(&[("if-match", other)]), Verdict::Failed);
-        assert_eq!(decide(&[("if-none-match", &format!("{other}, W/{own}"))]), Verdict::NotModified);
+        assert_eq!(
+            decide(&[("if-none-match", &format!("{other}, W/{own}"))]),
+            Verdict::NotModified
+        );
         assert_eq!(decide(&[("if-none-match", other)]), Verdict::Holds);
         assert_eq!(decide(&[("if-modified-since", &date(0))]), Verdict::NotModified);
         assert_eq!(decide(&[("if-modified-since", &date(-1))]), Verdict::Holds);
@@ -130,8 +137,14 @@ mod tests {
     #[test]
     fn etags_outweigh_dates() {
         let own = format!("\"{ETAG}\"");
-        assert_eq!(decide(&[("if-match", &own), ("if-unmodified-since", &date(-9))]), Verdict::Holds);
+        assert_eq!(
+            decide(&[("if-match", &own), ("if-unmodified-since", &date(-9))]),
+            Verdict::Holds
+        );
         let other = "\"22222222222222222222222222222222\"";
-        assert_eq!(decide(&[("if-none-match", other), ("if-modified-since", &date(9))]), Verdict::Holds);
+        assert_eq!(
+            decide(&[("if-none-match", other), ("if-modified-since", &date(9))]),
+            Verdict::Holds
+        );
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! * Every answer carries `x-amz-request-id`, `x-amz-id-2`, `Server`, `Date` and a Content-Length.
-//! * If a body cannot be sent in full, the connection breaks, so the client cannot mistake it for a complete
-//!   one.
+//! * If a body cannot be sent in full, the connection breaks, so the client cannot mistake it for a
+//!   complete one.
 //!
 //! Not here: the list of errors (see `error`).
 
@@ -33,7 +33,8 @@ pub(crate) const X_AMZ_ID_2: HeaderName = HeaderName::from_static("x-amz-id-2");
 /// `x-amz-bucket-region`.
 pub(crate) const X_AMZ_BUCKET_REGION: HeaderName = HeaderName::from_static("x-amz-bucket-region");
 
-/// The value of `x-amz-id-2`. Clients only print it, and a constant reveals nothing about the machine.
+/// The value of `x-amz-id-2`. Clients only print it, and a constant reveals nothing about the
+/// machine.
 pub(crate) const HOST_ID: &str = "ZmVycm96b25l";
 const SERVER_NAME: HeaderValue = HeaderValue::from_static("ferrozone");
 pub(crate) const APPLICATION_XML: HeaderValue = HeaderValue::from_static("application/xml");
@@ -45,8 +46,8 @@ pub(crate) struct RequestId([u8; 16]);
 impl RequestId {
     /// Returns the id for a request number.
     pub(crate) fn of(number: u64) -> Self {
-        // Multiplying by an odd number keeps ids unique and makes consecutive ones easy to tell apart in
-        // logs.
+        // Multiplying by an odd number keeps ids unique and makes consecutive ones easy to tell
+        // apart in logs.
         let mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let mut digits = [0; 16];
         for (position, digit) in digits.iter_mut().enumerate() {
@@ -71,7 +72,8 @@ pub(crate) enum ResponseBody {
     Counted(Box<ResponseBody>, Counter),
 }
 
-/// Counts the bytes of a body, and tells their number when the body was sent or the connection broke.
+/// Counts the bytes of a body, and tells their number when the body was sent or the connection
+/// broke.
 pub(crate) struct Counter {
     sent: u64,
     tell: Option<Box<dyn FnOnce(u64) + Send>>,
@@ -128,16 +130,20 @@ impl Body for ResponseBody {
                     *left -= data.len() as u64;
                     Poll::Ready(Some(Ok(Frame::data(data))))
                 }
-                Poll::Ready(Some(Ok(_))) => {
-                    Poll::Ready(Some(Err(Failure::new(Status::Internal, "more bytes than the object has"))))
-                }
+                Poll::Ready(Some(Ok(_))) => Poll::Ready(Some(Err(Failure::new(
+                    Status::Internal,
+                    "more bytes than the object has",
+                )))),
                 Poll::Ready(Some(Err(failure))) => {
                     tracing::error!(%failure, "an object could not be read to its end; breaking the connection");
                     Poll::Ready(Some(Err(failure)))
                 }
                 Poll::Ready(None) => {
                     tracing::error!(left = *left, "an object ended early; breaking the connection");
-                    Poll::Ready(Some(Err(Failure::new(Status::Internal, "fewer bytes than the object has"))))
+                    Poll::Ready(Some(Err(Failure::new(
+                        Status::Internal,
+                        "fewer bytes than the object has",
+                    ))))
                 }
             },
         }
@@ -178,19 +184,23 @@ pub(crate) fn xml(writer: XmlWriter) -> Response {
 pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     match HeaderValue::from_str(value) {
         Ok(value) => drop(headers.insert(name, value)),
-        Err(_) => tracing::warn!(header = name.as_str(), "a header's value cannot be sent and was left out"),
+        Err(_) => tracing::warn!(
+            header = name.as_str(),
+            "a header's value cannot be sent and was left out"
+        ),
     }
 }
 
 /// Formats a time for HTTP headers such as Last-Modified, which have whole seconds.
 pub(crate) fn http_date(ms: UnixMs) -> String {
-    // The end of the year 9999. There is no form for later times, which only lifecycle rules can name.
+    // The end of the year 9999. There is no form for later times, which only lifecycle rules can
+    // name.
     let ms = ms.min(253_402_300_799_000);
     httpdate::fmt_http_date(std::time::UNIX_EPOCH + std::time::Duration::from_millis(ms))
 }
 
-/// Formats a time for XML: `2026-01-02T03:04:05.000Z`. It is cut to whole seconds, as on AWS, because clients
-/// compare the time in a listing with the one that [`http_date`] gives in a header.
+/// Formats a time for XML: `2026-01-02T03:04:05.000Z`. It is cut to whole seconds, as on AWS,
+/// because clients compare the time in a listing with the one that [`http_date`] gives in a header.
 pub(crate) fn iso_date(ms: UnixMs) -> String {
     iso_date_ms(ms - ms % 1000)
 }

@@ -73,7 +73,8 @@ pub(super) fn of_headers(headers: &HeaderMap) -> Result<Vec<Tag>, S3Error> {
     let Some(text) = headers.get(TAGGING) else { return Ok(Vec::new()) };
     let text = String::from_utf8_lossy(text.as_bytes());
     let refuse = || {
-        let message = "The header 'x-amz-tagging' shall be encoded as UTF-8 then URLEncoded URL query parameters without tag name duplicates.";
+        let message = "The header 'x-amz-tagging' shall be encoded as UTF-8 then URLEncoded URL \
+                       query parameters without tag name duplicates.";
         S3Error::invalid_argument(message, TAGGING, &text)
     };
     if headers.get_all(TAGGING).iter().count() > 1 {
@@ -99,7 +100,10 @@ fn check_count(tags: &[Tag]) -> Result<(), S3Error> {
     if tags.len() <= OBJECT_TAGS_MAX {
         return Ok(());
     }
-    Err(S3Error::bad_request("BadRequest", format!("Object tags cannot be greater than {OBJECT_TAGS_MAX}")))
+    Err(S3Error::bad_request(
+        "BadRequest",
+        format!("Object tags cannot be greater than {OBJECT_TAGS_MAX}"),
+    ))
 }
 
 fn check(key: &str, value: &str) -> Result<(), S3Error> {
@@ -110,7 +114,9 @@ fn check(key: &str, value: &str) -> Result<(), S3Error> {
         return Err(invalid("The TagKey you have provided is invalid", key));
     }
     if value.chars().count() > VALUE_MAX || !value.chars().all(is_allowed) {
-        return Err(invalid("The TagValue you have provided is invalid", key).with("TagValue", clip(value)));
+        return Err(
+            invalid("The TagValue you have provided is invalid", key).with("TagValue", clip(value))
+        );
     }
     if key.to_ascii_lowercase().starts_with("aws:") {
         return Err(invalid("System tags cannot be added/updated by requester", key));
@@ -129,7 +135,8 @@ mod tests {
 
     fn parsed(tags: &str) -> Result<Vec<Tag>, &'static str> {
         let body = format!("<Tagging><TagSet>{tags}</TagSet></Tagging>");
-        read_of_object(&xml::read(body.as_bytes(), "Tagging", 1000).unwrap()).map_err(|error| error.code)
+        read_of_object(&xml::read(body.as_bytes(), "Tagging", 1000).unwrap())
+            .map_err(|error| error.code)
     }
 
     fn tag(key: &str, value: &str) -> String {
@@ -159,8 +166,10 @@ mod tests {
     #[test]
     fn the_header_is_a_query() {
         let of = |text: &str| {
-            let headers =
-                HeaderMap::from_iter([(http::HeaderName::from_static(TAGGING), text.parse().unwrap())]);
+            let headers = HeaderMap::from_iter([(
+                http::HeaderName::from_static(TAGGING),
+                text.parse().unwrap(),
+            )]);
             of_headers(&headers).map_err(|error| error.code)
         };
         let kept = |key: &str, value: &str| (key.to_owned(), value.to_owned());

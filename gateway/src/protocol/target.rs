@@ -1,7 +1,7 @@
 //! Finds the bucket and key that a request names, from its Host header and raw path.
 //!
-//! The key is the part of the path after the bucket, percent-decoded exactly once and not changed otherwise:
-//! it may contain `..`, `//` and a leading `/`, and a `+` is a plus sign.
+//! The key is the part of the path after the bucket, percent-decoded exactly once and not changed
+//! otherwise: it may contain `..`, `//` and a leading `/`, and a `+` is a plus sign.
 //!
 //! Not here: signatures (auth reads the raw path), queries (see `query`).
 
@@ -13,8 +13,8 @@ use wire::names::KeyName;
 
 use crate::protocol::error::S3Error;
 
-/// The bucket and key that a request names. Bucket names are not checked here, because CreateBucket refuses
-/// invalid ones in another way than the other operations.
+/// The bucket and key that a request names. Bucket names are not checked here, because CreateBucket
+/// refuses invalid ones in another way than the other operations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
     /// The bucket, if any.
@@ -25,13 +25,14 @@ pub(crate) struct Target {
     pub(crate) is_virtual_host: bool,
 }
 
-/// An extension of a request whose host is ambiguous: the bucket that the host was found to name, if any.
+/// An extension of a request whose host is ambiguous: the bucket that the host was found to name,
+/// if any.
 #[derive(Debug, Clone)]
 pub(crate) struct HostBucket(pub(crate) Option<String>);
 
 impl Target {
-    /// Reads the `Host` header and the path. `head::settle_host` has already refused a request line with
-    /// another host.
+    /// Reads the `Host` header and the path. `head::settle_host` has already refused a request line
+    /// with another host.
     pub(crate) fn of(parts: &Parts, domains: &[String]) -> Result<Self, S3Error> {
         let path = parts.uri.path();
         let path = path.strip_prefix('/').unwrap_or(path);
@@ -50,21 +51,26 @@ impl Target {
                 _ => Err(S3Error::invalid_bucket_name("")),
             };
         }
-        let bucket =
-            percent_decode_str(bucket).decode_utf8().map_err(|_| S3Error::invalid_uri())?.into_owned();
+        let bucket = percent_decode_str(bucket)
+            .decode_utf8()
+            .map_err(|_| S3Error::invalid_uri())?
+            .into_owned();
         Ok(Self { bucket: Some(bucket), key: key_of(key)?, is_virtual_host: false })
     }
 }
 
-/// Returns `bucket` if the `Host` header is `bucket.domain[:port]`, or None if it is not a subdomain of these
-/// domains.
+/// Returns `bucket` if the `Host` header is `bucket.domain[:port]`, or None if it is not a
+/// subdomain of these domains.
 pub(crate) fn bucket_of_host(headers: &HeaderMap, domains: &[String]) -> Option<String> {
     split_host(headers, domains).map(|(bucket, _)| bucket.to_ascii_lowercase())
 }
 
-/// Splits the host into a name and the longest of these domains that it ends with. Returns None if there is no such
-/// domain, or if the host is itself one of them.
-pub(crate) fn split_host<'a>(headers: &'a HeaderMap, domains: &'a [String]) -> Option<(&'a str, &'a str)> {
+/// Splits the host into a name and the longest of these domains that it ends with. Returns None if
+/// there is no such domain, or if the host is itself one of them.
+pub(crate) fn split_host<'a>(
+    headers: &'a HeaderMap,
+    domains: &'a [String],
+) -> Option<(&'a str, &'a str)> {
     let host = headers.get(HOST)?.to_str().ok()?;
     let host = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -97,10 +103,11 @@ pub(crate) fn parse_key(raw: &str) -> Result<KeyName, S3Error> {
     KeyName::new(&decoded).map_err(S3Error::from)
 }
 
-/// Whether every `%` is followed by two hexadecimal digits. The decoder would leave any other `%` as it is,
-/// and the request would store a key that nobody meant.
+/// Whether every `%` is followed by two hexadecimal digits. The decoder would leave any other `%`
+/// as it is, and the request would store a key that nobody meant.
 fn escapes_are_whole(raw: &str) -> bool {
-    let digits = |after: &str| after.len() >= 2 && after.as_bytes()[..2].iter().all(u8::is_ascii_hexdigit);
+    let digits =
+        |after: &str| after.len() >= 2 && after.as_bytes()[..2].iter().all(u8::is_ascii_hexdigit);
     raw.split('%').skip(1).all(digits)
 }
 

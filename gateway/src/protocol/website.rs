@@ -1,6 +1,8 @@
-//! Websites: the document that configures one, the rules that redirect its visitors, and its error pages.
+//! Websites: the document that configures one, the rules that redirect its visitors, and its error
+//! pages.
 //!
-//! Not here: where the document is kept (`bucket::config::website`), how a page is found (`website`).
+//! Not here: where the document is kept (`bucket::config::website`), how a page is found
+//! (`website`).
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
@@ -17,8 +19,10 @@ const RULES_MAX: usize = 50;
 /// The statuses by which a rule can redirect.
 const REDIRECT_CODES: [u16; 7] = [301, 302, 303, 304, 305, 307, 308];
 /// What is escaped in a key that becomes part of a URL.
-const IN_KEY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
-/// What is escaped in a text that is already written for a URL, and so may contain `?`, `#` and `%`.
+const IN_KEY: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+/// What is escaped in a text that is already written for a URL, and so may contain `?`, `#` and
+/// `%`.
 const IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'\\');
 
 /// How a bucket behaves as a website.
@@ -67,11 +71,14 @@ pub(crate) struct Visit<'a> {
 
 /// Reads a `WebsiteConfiguration` element.
 pub(crate) fn read(root: &Element) -> Result<Website, S3Error> {
-    let [index, error, elsewhere, rules] =
-        children(root, ["IndexDocument", "ErrorDocument", "RedirectAllRequestsTo", "RoutingRules"])?;
+    let [index, error, elsewhere, rules] = children(
+        root,
+        ["IndexDocument", "ErrorDocument", "RedirectAllRequestsTo", "RoutingRules"],
+    )?;
     if let Some(elsewhere) = elsewhere {
         if root.children.len() > 1 {
-            let message = "RedirectAllRequestsTo cannot be provided in conjunction with other Routing Rules.";
+            let message =
+                "RedirectAllRequestsTo cannot be provided in conjunction with other Routing Rules.";
             return Err(invalid(message, "RedirectAllRequestsTo", "not null"));
         }
         let [host, protocol] = children(elsewhere, ["HostName", "Protocol"])?;
@@ -83,13 +90,18 @@ pub(crate) fn read(root: &Element) -> Result<Website, S3Error> {
         }));
     }
     let Some(index) = index else {
-        let message = "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty";
+        let message =
+            "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty";
         return Err(invalid(message, "IndexDocument", "null"));
     };
     let [suffix] = children(index, ["Suffix"])?;
     let index = text(suffix).unwrap_or_default();
     if index.contains('/') || KeyName::new(&index).is_err() {
-        return Err(invalid("The IndexDocument Suffix is not well formed", "IndexDocument", &index));
+        return Err(invalid(
+            "The IndexDocument Suffix is not well formed",
+            "IndexDocument",
+            &index,
+        ));
     }
     let error = error.map(|error| {
         let [key] = children(error, ["Key"])?;
@@ -108,7 +120,8 @@ fn read_rules(element: &Element) -> Result<Vec<Rule>, S3Error> {
     }
     if count > RULES_MAX {
         return Err(S3Error::invalid_request(format!(
-            "{count} routing rules provided, the number of routing rules in a website configuration is limited to {RULES_MAX}."
+            "{count} routing rules provided, the number of routing rules in a website \
+             configuration is limited to {RULES_MAX}."
         )));
     }
     element.children.iter().map(read_rule).collect()
@@ -134,10 +147,12 @@ fn read_rule(element: &Element) -> Result<Rule, S3Error> {
         ..Rule::default()
     };
     if let Some(condition) = condition {
-        let [prefix, error] = children(condition, ["KeyPrefixEquals", "HttpErrorCodeReturnedEquals"])?;
+        let [prefix, error] =
+            children(condition, ["KeyPrefixEquals", "HttpErrorCodeReturnedEquals"])?;
         if prefix.is_none() && error.is_none() {
             return Err(S3Error::invalid_request(
-                "Condition cannot be empty. To redirect all requests without a condition, the condition element shouldn't be present.",
+                "Condition cannot be empty. To redirect all requests without a condition, the \
+                 condition element shouldn't be present.",
             ));
         }
         rule.prefix = text(prefix);
@@ -152,9 +167,12 @@ fn text(element: Option<&Element>) -> Option<String> {
 
 fn read_protocol(element: Option<&Element>) -> Result<Option<String>, S3Error> {
     match text(element) {
-        Some(protocol) if protocol != "http" && protocol != "https" => Err(S3Error::invalid_request(
-            "Invalid protocol, protocol can be http or https. If not defined the protocol will be selected automatically.",
-        )),
+        Some(protocol) if protocol != "http" && protocol != "https" => {
+            Err(S3Error::invalid_request(
+                "Invalid protocol, protocol can be http or https. If not defined the protocol \
+                 will be selected automatically.",
+            ))
+        }
         protocol => Ok(protocol),
     }
 }
@@ -251,8 +269,8 @@ fn write_texts(xml: &mut XmlWriter, name: &str, texts: &[(&str, Option<&str>)]) 
 }
 
 impl Pages {
-    /// Returns the rule that redirects a request for this key. `error` is the status of the error that the
-    /// request would get, or None before the object is looked up.
+    /// Returns the rule that redirects a request for this key. `error` is the status of the error
+    /// that the request would get, or None before the object is looked up.
     pub(crate) fn rule(&self, key: &str, error: Option<StatusCode>) -> Option<&Rule> {
         let error = error.map(|status| status.as_u16());
         let holds = |rule: &&Rule| {
@@ -319,10 +337,15 @@ pub(crate) fn error_page(
     method: &Method,
     id: RequestId,
 ) -> Response {
-    let title =
-        format!("{} {}", refusal.status.as_u16(), refusal.status.canonical_reason().unwrap_or_default());
+    let title = format!(
+        "{} {}",
+        refusal.status.as_u16(),
+        refusal.status.canonical_reason().unwrap_or_default()
+    );
     let mut html = XmlWriter::html();
-    html.raw(&format!("<html>\n<head><title>{title}</title></head>\n<body>\n<h1>{title}</h1>\n<ul>\n"));
+    html.raw(&format!(
+        "<html>\n<head><title>{title}</title></head>\n<body>\n<h1>{title}</h1>\n<ul>\n"
+    ));
     write_items(&mut html, refusal);
     html.raw(&format!(
         "<li>RequestId: {}</li>\n<li>HostId: {}</li>\n</ul>\n",
@@ -330,7 +353,10 @@ pub(crate) fn error_page(
         response::HOST_ID
     ));
     if let Some(second) = second {
-        html.raw("<h3>An Error Occurred While Attempting to Retrieve a Custom Error Document</h3>\n<ul>\n");
+        html.raw(
+            "<h3>An Error Occurred While Attempting to Retrieve a Custom Error Document</h3>\n\
+             <ul>\n",
+        );
         write_items(&mut html, second);
         html.raw("</ul>\n");
     }
@@ -342,7 +368,8 @@ pub(crate) fn error_page(
     answer
 }
 
-/// Makes a page the answer for an error. The headers name the error, because the page may be one of the website's own.
+/// Makes a page the answer for an error. The headers name the error, because the page may be one of
+/// the website's own.
 pub(crate) fn set_error(answer: &mut Response, refusal: &S3Error) {
     *answer.status_mut() = refusal.status;
     if let Some(denial) = &refusal.denial {
@@ -357,7 +384,9 @@ pub(crate) fn set_error(answer: &mut Response, refusal: &S3Error) {
 
 fn write_items(html: &mut XmlWriter, refusal: &S3Error) {
     let details = refusal.details.iter().map(|(name, value)| (*name, value.as_str()));
-    for (name, value) in [("Code", refusal.code), ("Message", &refusal.message)].into_iter().chain(details) {
+    for (name, value) in
+        [("Code", refusal.code), ("Message", &refusal.message)].into_iter().chain(details)
+    {
         html.raw(&format!("<li>{name}: "));
         html.escaped(value);
         html.raw("</li>\n");
@@ -377,8 +406,11 @@ mod tests {
     const INDEX: &str = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>";
 
     fn rule(condition: &str, redirect: &str) -> String {
-        let condition =
-            if condition.is_empty() { String::new() } else { format!("<Condition>{condition}</Condition>") };
+        let condition = if condition.is_empty() {
+            String::new()
+        } else {
+            format!("<Condition>{condition}</Condition>")
+        };
         format!("<RoutingRule>{condition}<Redirect>{redirect}</Redirect></RoutingRule>")
     }
 
@@ -392,7 +424,8 @@ mod tests {
         const NOT_WELL_FORMED: &str = "The IndexDocument Suffix is not well formed";
         let refused = |inner: &str| {
             let error = website(inner).expect_err(inner);
-            let details = error.details.iter().map(|(_, value)| value.clone()).collect::<Vec<_>>().join(" ");
+            let details =
+                error.details.iter().map(|(_, value)| value.clone()).collect::<Vec<_>>().join(" ");
             (error.code, error.message, details)
         };
         let host = "<RedirectAllRequestsTo><HostName>h</HostName></RedirectAllRequestsTo>";
@@ -418,19 +451,22 @@ mod tests {
             (
                 "<ErrorDocument><Key>e</Key></ErrorDocument>".to_owned(),
                 "InvalidArgument",
-                "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty",
+                "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is \
+                 empty",
                 "IndexDocument null",
             ),
             (
                 with_rules(&rule("", "<Protocol>ftp</Protocol>")),
                 "InvalidRequest",
-                "Invalid protocol, protocol can be http or https. If not defined the protocol will be selected automatically.",
+                "Invalid protocol, protocol can be http or https. If not defined the protocol \
+                 will be selected automatically.",
                 "",
             ),
             (
                 with_rules(&rule(
                     "",
-                    "<ReplaceKeyWith>a</ReplaceKeyWith><ReplaceKeyPrefixWith>b</ReplaceKeyPrefixWith>",
+                    "<ReplaceKeyWith>a</ReplaceKeyWith>\
+                     <ReplaceKeyPrefixWith>b</ReplaceKeyPrefixWith>",
                 )),
                 "InvalidRequest",
                 "You can only define ReplaceKeyPrefix or ReplaceKey but not both.",
@@ -438,20 +474,26 @@ mod tests {
             ),
             (
                 with_rules(
-                    "<RoutingRule><Condition/><Redirect><HostName>h</HostName></Redirect></RoutingRule>",
+                    "<RoutingRule><Condition/><Redirect><HostName>h</HostName></Redirect>\
+                     </RoutingRule>",
                 ),
                 "InvalidRequest",
-                "Condition cannot be empty. To redirect all requests without a condition, the condition element shouldn't be present.",
+                "Condition cannot be empty. To redirect all requests without a condition, the \
+                 condition element shouldn't be present.",
                 "",
             ),
             (
                 with_rules(&rule("", "<HttpRedirectCode>300</HttpRedirectCode>")),
                 "InvalidRequest",
-                "The provided HTTP redirect code (300) is not valid. Valid codes are 3XX except 300.",
+                "The provided HTTP redirect code (300) is not valid. Valid codes are 3XX except \
+                 300.",
                 "",
             ),
             (
-                with_rules(&rule("<HttpErrorCodeReturnedEquals>200</HttpErrorCodeReturnedEquals>", "")),
+                with_rules(&rule(
+                    "<HttpErrorCodeReturnedEquals>200</HttpErrorCodeReturnedEquals>",
+                    "",
+                )),
                 "InvalidRequest",
                 "The provided HTTP error code (200) is not valid. Valid codes are 4XX or 5XX.",
                 "",
@@ -459,7 +501,8 @@ mod tests {
             (
                 with_rules(&rule("", "<HostName>h</HostName>").repeat(51)),
                 "InvalidRequest",
-                "51 routing rules provided, the number of routing rules in a website configuration is limited to 50.",
+                "51 routing rules provided, the number of routing rules in a website \
+                 configuration is limited to 50.",
                 "",
             ),
             (
@@ -487,9 +530,12 @@ mod tests {
     #[test]
     fn configurations_are_written_as_they_came() {
         let all = "<HttpErrorCodeReturnedEquals>404</HttpErrorCodeReturnedEquals>";
-        let redirect = "<Protocol>https</Protocol><HostName>h:1/p</HostName><ReplaceKeyPrefixWith>a?b=</ReplaceKeyPrefixWith><HttpRedirectCode>307</HttpRedirectCode>";
+        let redirect = "<Protocol>https</Protocol><HostName>h:1/p</HostName>\
+                        <ReplaceKeyPrefixWith>a?b=</ReplaceKeyPrefixWith>\
+                        <HttpRedirectCode>307</HttpRedirectCode>";
         for inner in [
-            "<RedirectAllRequestsTo><HostName>h</HostName><Protocol>https</Protocol></RedirectAllRequestsTo>"
+            "<RedirectAllRequestsTo><HostName>h</HostName><Protocol>https</Protocol>\
+             </RedirectAllRequestsTo>"
                 .to_owned(),
             format!("{INDEX}<ErrorDocument><Key>errors/&amp;.html</Key></ErrorDocument>"),
             with_rules(&rule(all, redirect).repeat(50)),
@@ -509,18 +555,23 @@ mod tests {
             ),
             rule(
                 "<KeyPrefixEquals>images/</KeyPrefixEquals>",
-                "<ReplaceKeyWith>gone.html</ReplaceKeyWith><HttpRedirectCode>302</HttpRedirectCode><Protocol>https</Protocol>",
+                "<ReplaceKeyWith>gone.html</ReplaceKeyWith>\
+                 <HttpRedirectCode>302</HttpRedirectCode><Protocol>https</Protocol>",
             ),
             rule(
-                "<KeyPrefixEquals>resized/</KeyPrefixEquals><HttpErrorCodeReturnedEquals>403</HttpErrorCodeReturnedEquals>",
-                "<HostName>api.test</HostName><ReplaceKeyPrefixWith>resize?key=</ReplaceKeyPrefixWith>",
+                "<KeyPrefixEquals>resized/</KeyPrefixEquals>\
+                 <HttpErrorCodeReturnedEquals>403</HttpErrorCodeReturnedEquals>",
+                "<HostName>api.test</HostName>\
+                 <ReplaceKeyPrefixWith>resize?key=</ReplaceKeyPrefixWith>",
             ),
             rule(
                 "<HttpErrorCodeReturnedEquals>404</HttpErrorCodeReturnedEquals>",
                 "<ReplaceKeyPrefixWith>#!/</ReplaceKeyPrefixWith>",
             ),
         ];
-        let Website::Pages(pages) = website(&with_rules(&rules.concat())).unwrap() else { panic!() };
+        let Website::Pages(pages) = website(&with_rules(&rules.concat())).unwrap() else {
+            panic!()
+        };
         for (key, query, error, expected) in [
             ("", None, None, None),
             ("x", None, None, None),

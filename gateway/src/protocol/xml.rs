@@ -1,15 +1,16 @@
 //! Reads and writes XML.
 //!
-//! Bodies are parsed with quick-xml into a small tree. Everything that S3 does not need is refused: document
-//! types, processing instructions, custom entities, deep nesting and large documents. Element names are
-//! compared without their namespace.
+//! Bodies are parsed with quick-xml into a small tree. Everything that S3 does not need is refused:
+//! document types, processing instructions, custom entities, deep nesting and large documents.
+//! Element names are compared without their namespace.
 //!
-//! An element takes much more memory than its text, which can be as short as four bytes. So the number of
-//! elements is limited too, and parsing stops at the first one beyond the limit. With a limit on bytes alone,
-//! a few clients could block everybody else.
+//! An element takes much more memory than its text, which can be as short as four bytes. So the
+//! number of elements is limited too, and parsing stops at the first one beyond the limit. With a
+//! limit on bytes alone, a few clients could block everybody else.
 //!
 //! Invariants:
-//! * Time and memory are linear in the size of a body, whose bytes and elements the caller has limited.
+//! * Time and memory are linear in the size of a body, whose bytes and elements the caller has
+//!   limited.
 //! * Text is always escaped in the output. Characters that XML 1.0 does not allow become character
 //!   references, as in AWS's listings. Clients that cannot read these ask for `encoding-type=url`.
 //!
@@ -28,16 +29,17 @@ pub(crate) const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 pub(crate) const STS_NAMESPACE: &str = "https://sts.amazonaws.com/doc/2011-06-15/";
 /// Maximum size of an XML body in bytes.
 pub(crate) const XML_BYTES_MAX: usize = 1 << 20;
-/// Maximum size of a DeleteObjects body in bytes: 1,000 keys of 1,024 bytes, with percent encoding or
-/// entities.
+/// Maximum size of a DeleteObjects body in bytes: 1,000 keys of 1,024 bytes, with percent encoding
+/// or entities.
 pub(crate) const DELETE_XML_BYTES_MAX: usize = 2 << 20;
-/// Maximum number of elements in a settings document. The longest one in S3 has a hundred grants of five
-/// elements.
+/// Maximum number of elements in a settings document. The longest one in S3 has a hundred grants of
+/// five elements.
 pub(crate) const ELEMENTS_MAX: usize = 1000;
-/// Maximum number of elements for each entry in a list of keys or parts. S3 defines eight, including the
-/// entry itself.
+/// Maximum number of elements for each entry in a list of keys or parts. S3 defines eight,
+/// including the entry itself.
 pub(crate) const ELEMENTS_PER_ENTRY_MAX: usize = 16;
-/// Maximum size of a text in a settings document in bytes, because most become part of a header or a key.
+/// Maximum size of a text in a settings document in bytes, because most become part of a header or
+/// a key.
 const TEXT_BYTES_MAX: usize = 2048;
 /// Maximum depth of nested elements. S3's deepest body has six levels.
 const DEPTH_MAX: usize = 16;
@@ -73,7 +75,10 @@ impl Element {
 
     /// Returns the error for an element that does not belong where it is.
     pub(crate) fn unexpected(&self) -> S3Error {
-        S3Error::malformed_xml(format!("the element {} is unknown or in the wrong place", self.name))
+        S3Error::malformed_xml(format!(
+            "the element {} is unknown or in the wrong place",
+            self.name
+        ))
     }
 
     /// Returns all children with this name.
@@ -104,9 +109,15 @@ pub(crate) fn children<'a, const N: usize>(
 
 /// Parses a body of at most `elements_max` elements whose root element is called `root`.
 pub(crate) fn read(body: &[u8], root: &str, elements_max: usize) -> Result<Element, S3Error> {
-    let text = std::str::from_utf8(body).map_err(|_| S3Error::malformed_xml("the body is not UTF-8"))?;
+    let text =
+        std::str::from_utf8(body).map_err(|_| S3Error::malformed_xml("the body is not UTF-8"))?;
     let text = text.trim_start_matches('\u{feff}');
-    let element = parse(text, elements_max).ok_or_else(|| S3Error::malformed_xml(format!("the body must be an XML document with the root {root}, at most {elements_max} elements and no DOCTYPE")))?;
+    let element = parse(text, elements_max).ok_or_else(|| {
+        S3Error::malformed_xml(format!(
+            "the body must be an XML document with the root {root}, at most {elements_max} \
+             elements and no DOCTYPE"
+        ))
+    })?;
     if element.name == root {
         Ok(element)
     } else {
@@ -127,14 +138,18 @@ fn parse(text: &str, elements_max: usize) -> Option<Element> {
         match reader.read_event().ok()? {
             Event::Start(start) => {
                 elements += 1;
-                if elements > elements_max || open.len() == DEPTH_MAX || (open.is_empty() && root.is_some()) {
+                if elements > elements_max
+                    || open.len() == DEPTH_MAX
+                    || (open.is_empty() && root.is_some())
+                {
                     return None;
                 }
                 let name = start.local_name().as_ref().to_owned();
                 // The check for duplicates would take time in the square of their number.
                 let mut attributes = start.attributes();
                 let mut attributes = attributes.with_checks(false).flatten();
-                let kind = attributes.find(|attribute| attribute.key.local_name().as_ref() == "type");
+                let kind =
+                    attributes.find(|attribute| attribute.key.local_name().as_ref() == "type");
                 let kind = kind.map(|attribute| attribute.value.into());
                 open.push(Element { name, kind, ..Element::default() });
             }
@@ -242,10 +257,10 @@ impl XmlWriter {
         self.close(name);
     }
 
-    /// Writes `<name>text</name>` for text that only repeats what the client sent, such as the key in an
-    /// error. Characters that XML does not allow are replaced, because a strict parser would reject the whole
-    /// answer for a reference to one. Listings do not use this: there a wrong name is worse than an
-    /// unreadable page.
+    /// Writes `<name>text</name>` for text that only repeats what the client sent, such as the key
+    /// in an error. Characters that XML does not allow are replaced, because a strict parser would
+    /// reject the whole answer for a reference to one. Listings do not use this: there a wrong name
+    /// is worse than an unreadable page.
     pub(crate) fn echo(&mut self, name: &str, text: &str) {
         if text.contains(|character| escape(character) == Some("") && character != '\r') {
             let shown: String = text
@@ -293,7 +308,8 @@ impl XmlWriter {
         let mut rest = text;
         while let Some(at) = rest.find(|character| escape(character).is_some()) {
             self.out.push_str(&rest[..at]);
-            let character = rest[at..].chars().next().expect("find answers the start of a character");
+            let character =
+                rest[at..].chars().next().expect("find answers the start of a character");
             match escape(character) {
                 Some("") | None => self.out.push_str(&format!("&#x{:x};", u32::from(character))),
                 Some(entity) => self.out.push_str(entity),
@@ -304,16 +320,16 @@ impl XmlWriter {
     }
 }
 
-/// Returns the entity for a character, None if it needs none, or an empty string if it needs a character
-/// reference.
+/// Returns the entity for a character, None if it needs none, or an empty string if it needs a
+/// character reference.
 fn escape(character: char) -> Option<&'static str> {
     match character {
         '<' => Some("&lt;"),
         '>' => Some("&gt;"),
         '&' => Some("&amp;"),
         '"' => Some("&quot;"),
-        // Parsers turn a bare carriage return into a newline, so it is escaped. Tabs and newlines in text are
-        // preserved.
+        // Parsers turn a bare carriage return into a newline, so it is escaped. Tabs and newlines
+        // in text are preserved.
         '\t' | '\n' => None,
         '\0'..='\u{1f}' | '\u{fffe}' | '\u{ffff}' => Some(""),
         _ => None,
@@ -330,7 +346,8 @@ mod tests {
 
     #[test]
     fn reads_elements_text_and_references() {
-        let body = "<?xml version=\"1.0\"?>\n<!-- c --><s:Delete xmlns:s=\"x\"><Quiet/><Object><Key>a&amp;b&#x41;<![CDATA[<c>]]></Key></Object></s:Delete>\n";
+        let body = "<?xml version=\"1.0\"?>\n<!-- c --><s:Delete xmlns:s=\"x\"><Quiet/><Object>\
+                    <Key>a&amp;b&#x41;<![CDATA[<c>]]></Key></Object></s:Delete>\n";
         let root = read(body.as_bytes(), "Delete", ELEMENTS_MAX).unwrap();
         assert_eq!(root.child_text("Quiet"), Some(""));
         let object = root.children_named("Object").next().unwrap();
@@ -359,7 +376,11 @@ mod tests {
             "<a b=></a",
             deep.as_str(),
         ] {
-            assert_eq!(read(body.as_bytes(), "a", ELEMENTS_MAX).unwrap_err().code, "MalformedXML", "{body}");
+            assert_eq!(
+                read(body.as_bytes(), "a", ELEMENTS_MAX).unwrap_err().code,
+                "MalformedXML",
+                "{body}"
+            );
         }
         assert!(read(b"<a>\xff</a>", "a", ELEMENTS_MAX).is_err());
     }

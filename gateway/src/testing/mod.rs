@@ -17,7 +17,8 @@ use crate::config::GatewayConfig;
 use crate::dispatch;
 use crate::testing::om::TestOm;
 
-/// The access key of the first user. The secret of every access key is `secret-of-` followed by the key.
+/// The access key of the first user. The secret of every access key is `secret-of-` followed by the
+/// key.
 pub(crate) const MAIN: &str = "MAIN";
 /// The access key of the second user.
 pub(crate) const ALT: &str = "ALT";
@@ -69,7 +70,10 @@ impl Answer {
     pub(crate) fn elements(&self, name: &str) -> Vec<&str> {
         let open = format!("<{name}>");
         let pieces = self.body.split(open.as_str()).skip(1);
-        pieces.filter_map(|rest| rest.split_once(&format!("</{name}>"))).map(|(text, _)| text).collect()
+        pieces
+            .filter_map(|rest| rest.split_once(&format!("</{name}>")))
+            .map(|(text, _)| text)
+            .collect()
     }
 }
 
@@ -147,7 +151,11 @@ impl<'a> Call<'a> {
         let response = dispatch::answer(gateway.clone(), parts, body).await;
         let (head, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
-        Answer { status: head.status, headers: head.headers, body: String::from_utf8(body.to_vec()).unwrap() }
+        Answer {
+            status: head.status,
+            headers: head.headers,
+            body: String::from_utf8(body.to_vec()).unwrap(),
+        }
     }
 
     /// Returns the request as bytes for a socket.
@@ -170,8 +178,11 @@ impl<'a> Call<'a> {
             (None, Signing::Presigned) => "UNSIGNED-PAYLOAD".to_owned(),
             (None, _) => hex::encode(Sha256::digest(self.body)),
         };
-        let mut headers: Vec<(String, String)> =
-            self.headers.iter().map(|(name, value)| (name.to_lowercase(), (*value).to_owned())).collect();
+        let mut headers: Vec<(String, String)> = self
+            .headers
+            .iter()
+            .map(|(name, value)| (name.to_lowercase(), (*value).to_owned()))
+            .collect();
         headers.push(("host".to_owned(), host.to_owned()));
         let scope = format!("{}/us-east-1/{}/aws4_request", &date[..8], self.service);
         let mut uri = self.uri.to_owned();
@@ -181,7 +192,8 @@ impl<'a> Call<'a> {
                 headers.push(("x-amz-content-sha256".to_owned(), hash.clone()));
                 let (names, signature) = self.sign(&uri, &headers, &hash, &date, &scope);
                 let value = format!(
-                    "AWS4-HMAC-SHA256 Credential={}/{scope},SignedHeaders={names},Signature={signature}",
+                    "AWS4-HMAC-SHA256 \
+                     Credential={}/{scope},SignedHeaders={names},Signature={signature}",
                     self.access_key
                 );
                 headers.push(("authorization".to_owned(), value));
@@ -208,14 +220,19 @@ impl<'a> Call<'a> {
                 }
                 let glue = if uri.contains('?') { '&' } else { '?' };
                 let expires = wire::clock::now_ms() / 1000 + 60;
-                uri += &format!("{glue}AWSAccessKeyId={}&Expires={expires}&Signature=", self.access_key);
+                uri += &format!(
+                    "{glue}AWSAccessKeyId={}&Expires={expires}&Signature=",
+                    self.access_key
+                );
                 let unsigned = build(self.method, &format!("{uri}x"), &headers).into_parts().0;
-                let presented = auth::parse(&unsigned, wire::clock::now_ms(), &auth::Settings::default());
+                let presented =
+                    auth::parse(&unsigned, wire::clock::now_ms(), &auth::Settings::default());
                 // A request that Signature Version 2 cannot sign is sent with a wrong signature.
                 let signature = match presented {
                     Ok(auth::Presented::V2(presented)) => {
                         let string = &presented.strings_to_sign(&unsigned, None)[0];
-                        let signature = auth::sign_v2(&auth::SecretKey::new(self.secret.clone()), string);
+                        let signature =
+                            auth::sign_v2(&auth::SecretKey::new(self.secret.clone()), string);
                         use base64::Engine;
                         base64::engine::general_purpose::STANDARD.encode(signature)
                     }
@@ -253,8 +270,12 @@ impl<'a> Call<'a> {
         let lines: String =
             sorted.iter().map(|(name, value)| format!("{name}:{}\n", value.trim_ascii())).collect();
         let names = sorted.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(";");
-        let canonical = format!("{}\n{path}\n{}\n{lines}\n{names}\n{hash}", self.method, pairs.join("&"));
-        let string = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex::encode(Sha256::digest(canonical)));
+        let canonical =
+            format!("{}\n{path}\n{}\n{lines}\n{names}\n{hash}", self.method, pairs.join("&"));
+        let string = format!(
+            "AWS4-HMAC-SHA256\n{date}\n{scope}\n{}",
+            hex::encode(Sha256::digest(canonical))
+        );
         let key = chain(&self.secret, scope);
         (names, hex::encode(hmac(&key, string.as_bytes())))
     }

@@ -1,8 +1,8 @@
 //! The real OM with a disk in memory.
 //!
-//! It records the names of all calls, so that tests can check which calls a request causes. It can also be
-//! told to fail, so that tests can check what the client sees. Tests change data behind the gateway's back
-//! with OM's own calls.
+//! It records the names of all calls, so that tests can check which calls a request causes. It can
+//! also be told to fail, so that tests can check what the client sees. Tests change data behind the
+//! gateway's back with OM's own calls.
 
 use std::sync::Arc;
 
@@ -16,7 +16,9 @@ use serde_bytes::ByteBuf;
 use wire::block::{BlockEntry, DatanodeAddress, Pipeline, Replication, TokenKey};
 use wire::checksum::Etag;
 use wire::chunk::BlockDigest;
-use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId};
+use wire::ids::{
+    BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId,
+};
 use wire::names::{BucketName, KeyName};
 use wire::om::*;
 use wire::operator::{Quota, SetBucketQuota, SetDefaultReplication};
@@ -25,8 +27,8 @@ use wire::status::{Failure, Status};
 
 use super::{ALT, MAIN, secret};
 
-/// Size of the disk in bytes. Only written data takes memory, and OM refuses writes when little space is
-/// free.
+/// Size of the disk in bytes. Only written data takes memory, and OM refuses writes when little
+/// space is free.
 const DISK_BYTES: u64 = 16 << 30;
 
 /// An OM with the users [`MAIN`] and [`ALT`].
@@ -57,8 +59,10 @@ fn bucket_name(name: &str) -> BucketName {
 impl TestOm {
     pub(crate) async fn open() -> Arc<Self> {
         let disk = Arc::new(SimulatedDisk::new(DISK_BYTES));
-        let config =
-            OmConfig { log_segment_bytes: 1 << 20, ..OmConfig::new(disk, ClusterId::default(), [3; 32]) };
+        let config = OmConfig {
+            log_segment_bytes: 1 << 20,
+            ..OmConfig::new(disk, ClusterId::default(), [3; 32])
+        };
         let om = Om::open(config, Arc::new(GrantingScm)).await.unwrap();
         om.wait_ready().await.unwrap();
         let session = Session::open(om.clone()).await.unwrap();
@@ -126,14 +130,18 @@ impl TestOm {
         self.create_again(name, to, "").await;
     }
 
-    /// Gives the bucket this LocationConstraint, as if it had been created before there were rules for it.
+    /// Gives the bucket this LocationConstraint, as if it had been created before there were rules
+    /// for it.
     pub(crate) async fn locate_bucket(&self, name: &str, location: &str) {
         self.create_again(name, MAIN, location).await;
     }
 
     async fn create_again(&self, name: &str, owner: &str, location: &str) {
         let bucket = self.bucket(name).await;
-        self.session.command(|context| DeleteBucket { context, bucket: bucket.clone() }).await.unwrap();
+        self.session
+            .command(|context| DeleteBucket { context, bucket: bucket.clone() })
+            .await
+            .unwrap();
         let make = |context| CreateBucket {
             context,
             name: bucket_name(name),
@@ -154,7 +162,8 @@ impl TestOm {
     /// Limits the bucket to ten bytes, as an operator would.
     pub(crate) async fn bound_bucket(&self, name: &str) {
         let quota = Quota { bytes: Some(10), count: None };
-        self.call(SetBucketQuota { volume: bucket_name("s3v"), name: bucket_name(name), quota }).await;
+        self.call(SetBucketQuota { volume: bucket_name("s3v"), name: bucket_name(name), quota })
+            .await;
     }
 
     /// Gives an access key to this user, as an operator would.
@@ -238,7 +247,9 @@ impl OmService for TestOm {
             }
             match &request {
                 OmRequest::TakeLoan(_) if notes.lends_nothing => {
-                    return Err(Failure::new(Status::Retry, "a lease of block ids is awaited").into());
+                    return Err(
+                        Failure::new(Status::Retry, "a lease of block ids is awaited").into()
+                    );
                 }
                 OmRequest::CommitKey(commit) => notes.commits.push(commit.clone()),
                 _ => {}
@@ -265,7 +276,11 @@ impl ScmService for GrantingScm {
                     generation: Generation(1),
                     first: LocalId(1),
                     count: 65_536,
-                    pipeline: Pipeline { id: PipelineId(id), replication: request.replication, members },
+                    pipeline: Pipeline {
+                        id: PipelineId(id),
+                        replication: request.replication,
+                        members,
+                    },
                 }))
             }
             ScmRequest::SyncLeases(_) => Ok(ScmReply::SyncLeases(LeasesSynced {

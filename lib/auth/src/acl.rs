@@ -10,8 +10,8 @@ pub enum Ownership {
     /// The bucket's owner owns all objects, and no ACL counts.
     #[default]
     BucketOwnerEnforced,
-    /// As `ObjectWriter`, but an object written with the ACL `bucket-owner-full-control` belongs to the
-    /// bucket's owner.
+    /// As `ObjectWriter`, but an object written with the ACL `bucket-owner-full-control` belongs to
+    /// the bucket's owner.
     BucketOwnerPreferred,
     /// An object belongs to the user who wrote it.
     ObjectWriter,

@@ -162,31 +162,59 @@ actions! {
     }
 }
 
-/// The other actions in AWS's Service Authorization Reference for S3, with blanks between them. They are about accounts,
-/// access points, batch jobs and the like, so no request here has one.
-pub(crate) const CONTROL_ACTIONS: &str = "\
-    AssociateAccessGrantsIdentityCenter CreateAccessGrant CreateAccessGrantsInstance \
-    CreateAccessGrantsLocation CreateAccessPoint CreateAccessPointForObjectLambda CreateJob \
-    CreateMultiRegionAccessPoint CreateStorageLensGroup DeleteAccessGrant DeleteAccessGrantsInstance \
-    DeleteAccessGrantsInstanceResourcePolicy DeleteAccessGrantsLocation DeleteAccessPoint \
-    DeleteAccessPointForObjectLambda DeleteAccessPointPolicy DeleteAccessPointPolicyForObjectLambda \
-    DeleteJobTagging DeleteMultiRegionAccessPoint DeleteStorageLensConfiguration \
-    DeleteStorageLensConfigurationTagging DeleteStorageLensGroup DescribeJob \
-    DescribeMultiRegionAccessPointOperation DissociateAccessGrantsIdentityCenter GetAccessGrant \
-    GetAccessGrantsInstance GetAccessGrantsInstanceForPrefix GetAccessGrantsInstanceResourcePolicy \
-    GetAccessGrantsLocation GetAccessPoint GetAccessPointConfigurationForObjectLambda \
-    GetAccessPointForObjectLambda GetAccessPointPolicy GetAccessPointPolicyForObjectLambda \
-    GetAccessPointPolicyStatus GetAccessPointPolicyStatusForObjectLambda GetAccountPublicAccessBlock \
-    GetDataAccess GetJobTagging GetMultiRegionAccessPoint GetMultiRegionAccessPointPolicy \
-    GetMultiRegionAccessPointPolicyStatus GetMultiRegionAccessPointRoutes GetStorageLensConfiguration \
-    GetStorageLensConfigurationTagging GetStorageLensDashboard GetStorageLensGroup ListAccessGrants \
-    ListAccessGrantsInstances ListAccessGrantsLocations ListAccessPoints ListAccessPointsForObjectLambda \
-    ListCallerAccessGrants ListJobs ListMultiRegionAccessPoints ListStorageLensConfigurations \
-    ListStorageLensGroups PutAccessGrantsInstanceResourcePolicy PutAccessPointConfigurationForObjectLambda \
-    PutAccessPointPolicy PutAccessPointPolicyForObjectLambda PutAccessPointPublicAccessBlock \
-    PutAccountPublicAccessBlock PutJobTagging PutMultiRegionAccessPointPolicy PutStorageLensConfiguration \
-    PutStorageLensConfigurationTagging SubmitMultiRegionAccessPointRoutes UpdateAccessGrantsLocation \
-    UpdateJobPriority UpdateJobStatus UpdateStorageLensGroup";
+/// The other actions in AWS's Service Authorization Reference for S3, with blanks between them.
+/// They are about accounts, access points, batch jobs and the like, so no request here has one.
+pub(crate) const CONTROL_ACTIONS: &str = "AssociateAccessGrantsIdentityCenter CreateAccessGrant \
+                                          CreateAccessGrantsInstance CreateAccessGrantsLocation \
+                                          CreateAccessPoint CreateAccessPointForObjectLambda \
+                                          CreateJob CreateMultiRegionAccessPoint \
+                                          CreateStorageLensGroup DeleteAccessGrant \
+                                          DeleteAccessGrantsInstance \
+                                          DeleteAccessGrantsInstanceResourcePolicy \
+                                          DeleteAccessGrantsLocation DeleteAccessPoint \
+                                          DeleteAccessPointForObjectLambda \
+                                          DeleteAccessPointPolicy \
+                                          DeleteAccessPointPolicyForObjectLambda \
+                                          DeleteJobTagging DeleteMultiRegionAccessPoint \
+                                          DeleteStorageLensConfiguration \
+                                          DeleteStorageLensConfigurationTagging \
+                                          DeleteStorageLensGroup DescribeJob \
+                                          DescribeMultiRegionAccessPointOperation \
+                                          DissociateAccessGrantsIdentityCenter GetAccessGrant \
+                                          GetAccessGrantsInstance \
+                                          GetAccessGrantsInstanceForPrefix \
+                                          GetAccessGrantsInstanceResourcePolicy \
+                                          GetAccessGrantsLocation GetAccessPoint \
+                                          GetAccessPointConfigurationForObjectLambda \
+                                          GetAccessPointForObjectLambda GetAccessPointPolicy \
+                                          GetAccessPointPolicyForObjectLambda \
+                                          GetAccessPointPolicyStatus \
+                                          GetAccessPointPolicyStatusForObjectLambda \
+                                          GetAccountPublicAccessBlock GetDataAccess \
+                                          GetJobTagging GetMultiRegionAccessPoint \
+                                          GetMultiRegionAccessPointPolicy \
+                                          GetMultiRegionAccessPointPolicyStatus \
+                                          GetMultiRegionAccessPointRoutes \
+                                          GetStorageLensConfiguration \
+                                          GetStorageLensConfigurationTagging \
+                                          GetStorageLensDashboard GetStorageLensGroup \
+                                          ListAccessGrants ListAccessGrantsInstances \
+                                          ListAccessGrantsLocations ListAccessPoints \
+                                          ListAccessPointsForObjectLambda ListCallerAccessGrants \
+                                          ListJobs ListMultiRegionAccessPoints \
+                                          ListStorageLensConfigurations ListStorageLensGroups \
+                                          PutAccessGrantsInstanceResourcePolicy \
+                                          PutAccessPointConfigurationForObjectLambda \
+                                          PutAccessPointPolicy \
+                                          PutAccessPointPolicyForObjectLambda \
+                                          PutAccessPointPublicAccessBlock \
+                                          PutAccountPublicAccessBlock PutJobTagging \
+                                          PutMultiRegionAccessPointPolicy \
+                                          PutStorageLensConfiguration \
+                                          PutStorageLensConfigurationTagging \
+                                          SubmitMultiRegionAccessPointRoutes \
+                                          UpdateAccessGrantsLocation UpdateJobPriority \
+                                          UpdateJobStatus UpdateStorageLensGroup";
 
 impl Action {
     /// Returns the action with this name, in any case.

@@ -1,36 +1,38 @@
 //! Decides whether a requester may perform an action on a resource.
 //!
-//! [`authorize`] is a pure function of a [`Question`], which describes the request, and the [`Rules`] of the
-//! bucket. Any user may create buckets and list their own. For all else the rules count in this order, as on
-//! AWS:
+//! [`authorize`] is a pure function of a [`Question`], which describes the request, and the
+//! [`Rules`] of the bucket. Any user may create buckets and list their own. For all else the rules
+//! count in this order, as on AWS:
 //!
-//! 1. A statement of the bucket's policy that denies the request. It counts for the bucket's owner, too. Only
-//!    the policy itself remains in the owner's hands, or a wrong one could never be replaced.
+//! 1. A statement of the bucket's policy that denies the request. It counts for the bucket's owner,
+//!    too. Only the policy itself remains in the owner's hands, or a wrong one could never be
+//!    replaced.
 //! 2. The owner may do everything. Nobody else may read or change the policy.
-//! 3. A statement of the policy that allows it, unless `RestrictPublicBuckets` is set and the policy is
-//!    public. The service that delivers access logs is not restricted, but writes only to buckets of the owner of the
-//!    logged bucket.
-//! 4. A grant in an ACL, unless the bucket has no ACLs (`BucketOwnerEnforced`) or ignores this one because it
-//!    is public (`IgnorePublicAcls`).
+//! 3. A statement of the policy that allows it, unless `RestrictPublicBuckets` is set and the
+//!    policy is public. The service that delivers access logs is not restricted, but writes only to
+//!    buckets of the owner of the logged bucket.
+//! 4. A grant in an ACL, unless the bucket has no ACLs (`BucketOwnerEnforced`) or ignores this one
+//!    because it is public (`IgnorePublicAcls`).
 //!
-//! Without ACLs the bucket's owner owns all objects. With them, an object can have another owner. Then its
-//! data and its ACL are a matter of that owner alone: neither the bucket's owner nor the policy can open
-//! them, but the policy can still deny. All other actions on the object remain a matter of the bucket's
-//! owner.
+//! Without ACLs the bucket's owner owns all objects. With them, an object can have another owner.
+//! Then its data and its ACL are a matter of that owner alone: neither the bucket's owner nor the
+//! policy can open them, but the policy can still deny. All other actions on the object remain a
+//! matter of the bucket's owner.
 //!
 //! The gateway asks before it has looked the object up. If the answer depends on the object, it is
 //! [`Verdict::NeedsObject`], and the gateway asks again with the object.
 //!
 //! Invariants:
 //! * What no rule allows is denied. So is a question that lacks the resource of its action.
-//! * If a rule is not understood, everything is denied except that the owner reads and replaces the rules.
-//! * An answer other than `NeedsObject` is the same for every object and for all settings that the request
-//!   may turn out to have.
-//! * A copy needs two questions, one for the source and one for the target. Reading an old version is another
-//!   action than reading the current object.
+//! * If a rule is not understood, everything is denied except that the owner reads and replaces the
+//!   rules.
+//! * An answer other than `NeedsObject` is the same for every object and for all settings that the
+//!   request may turn out to have.
+//! * A copy needs two questions, one for the source and one for the target. Reading an old version
+//!   is another action than reading the current object.
 //!
-//! Not here: which questions a request needs (the gateway's route table), the policy language (see `policy`), the
-//! decision in words (see `explain`).
+//! Not here: which questions a request needs (the gateway's route table), the policy language (see
+//! `policy`), the decision in words (see `explain`).
 
 use crate::acl::{Ownership, PublicAccessBlock};
 use crate::action::{Action, Scope};
@@ -62,8 +64,9 @@ pub enum Verdict {
     Allowed(Reason),
     /// The requester may not do it.
     Denied(Reason),
-    /// The answer depends on what the question does not say yet: the object's owner, ACL or tags, or the
-    /// tags, retention or legal hold that the request sets, or the multipart upload that it continues.
+    /// The answer depends on what the question does not say yet: the object's owner, ACL or tags,
+    /// or the tags, retention or legal hold that the request sets, or the multipart upload that it
+    /// continues.
     NeedsObject,
 }
 
@@ -84,11 +87,14 @@ pub enum Reason {
     BucketGrant(usize),
     /// The grant at this position of the object's ACL.
     ObjectGrant(usize),
-    /// The statement at this position would allow it, but the policy is public and the bucket restricts that.
+    /// The statement at this position would allow it, but the policy is public and the bucket
+    /// restricts that.
     PublicPolicyRestricted(usize),
-    /// The statement at this position would allow it, but only the bucket's owner may read or change the policy.
+    /// The statement at this position would allow it, but only the bucket's owner may read or
+    /// change the policy.
     OnlyBucketOwner(usize),
-    /// The grant at this position would allow it, but the ACL is public and the bucket ignores such ACLs.
+    /// The grant at this position would allow it, but the ACL is public and the bucket ignores such
+    /// ACLs.
     PublicAclIgnored(usize),
     /// The bucket has a rule that is not understood, and which may deny it.
     UnknownRule,
@@ -118,11 +124,13 @@ pub fn authorize(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
         }
     }
 
-    // The request may name a link to the bucket. The policy's resources have the name of the bucket itself.
-    let question = &Question { bucket: rules.policy.map(Policy::bucket).or(question.bucket), ..*question };
+    // The request may name a link to the bucket. The policy's resources have the name of the bucket
+    // itself.
+    let question =
+        &Question { bucket: rules.policy.map(Policy::bucket).or(question.bucket), ..*question };
 
-    // Policies of the user, of its groups and of its session belong here. They can deny as a bucket policy
-    // does, and a session can do no more than its policy allows.
+    // Policies of the user, of its groups and of its session belong here. They can deny as a bucket
+    // policy does, and a session can do no more than its policy allows.
     let verdict = find_permission(question, rules);
     let Some(policy) = rules.policy else { return verdict };
     if verdict == Verdict::Allowed(Reason::BucketOwner) && is_about_policy(question.action) {
@@ -136,17 +144,20 @@ pub fn authorize(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
     }
 }
 
-/// Returns whether the requester may learn that an object does not exist. To others a missing object must
-/// look like one that they may not read. This is the permission to list the bucket with the key as prefix.
+/// Returns whether the requester may learn that an object does not exist. To others a missing
+/// object must look like one that they may not read. This is the permission to list the bucket with
+/// the key as prefix.
 pub fn may_learn_absence(question: &Question<'_>, rules: &Rules<'_>) -> bool {
     let listing = Listing { prefix: question.key, ..Listing::default() };
-    let question = Question { action: Action::ListBucket, key: None, version_id: None, listing, ..*question };
+    let question =
+        Question { action: Action::ListBucket, key: None, version_id: None, listing, ..*question };
     matches!(authorize(&question, rules), Verdict::Allowed(_))
 }
 
 /// Finds a rule that allows the action.
 fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
-    // The target may have been deleted, and created by somebody else, since the gateway compared the owners.
+    // The target may have been deleted, and created by somebody else, since the gateway compared
+    // the owners.
     if let Requester::LogDelivery(source) = question.requester
         && Some(source.owner.as_str()) != rules.owner
     {
@@ -161,7 +172,9 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
     let other_owner = match question.object {
         _ if !is_of_object => None,
         None => return Verdict::NeedsObject,
-        Some(object) => Some(object.owner).filter(|owner| !owner.is_empty() && Some(*owner) != rules.owner),
+        Some(object) => {
+            Some(object.owner).filter(|owner| !owner.is_empty() && Some(*owner) != rules.owner)
+        }
     };
     if is_user(other_owner.or(rules.owner)) {
         let reason = if other_owner.is_some() { Reason::ObjectOwner } else { Reason::BucketOwner };
@@ -178,7 +191,9 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
             Found::Statement(position) if is_about_policy(question.action) => {
                 return Verdict::Denied(Reason::OnlyBucketOwner(position));
             }
-            Found::Statement(position) if is_restricted => refusal = Reason::PublicPolicyRestricted(position),
+            Found::Statement(position) if is_restricted => {
+                refusal = Reason::PublicPolicyRestricted(position)
+            }
             Found::Statement(position) => return Verdict::Allowed(Reason::Statement(position)),
             Found::Unknown => needs_object = !is_restricted,
             Found::TooCostly => return Verdict::Denied(Reason::TooCostly),
@@ -188,14 +203,17 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
 
     if matches!(question.action, Action::AbortMultipartUpload | Action::ListMultipartUploadParts) {
         match question.object {
-            Some(upload) if is_user(Some(upload.owner)) => return Verdict::Allowed(Reason::Uploader),
+            Some(upload) if is_user(Some(upload.owner)) => {
+                return Verdict::Allowed(Reason::Uploader);
+            }
             Some(_) => {}
             None => needs_object |= user_id.is_some(),
         }
     }
 
     if has_acls {
-        let acl = if is_of_object { question.object.and_then(|object| object.acl) } else { rules.acl };
+        let acl =
+            if is_of_object { question.object.and_then(|object| object.acl) } else { rules.acl };
         let grant = acl.zip(permission_for(question.action)).and_then(|(acl, permission)| {
             let position = match question.requester {
                 Requester::LogDelivery(_) => acl.grant_to(&Grantee::LogDelivery, permission),
@@ -256,8 +274,8 @@ const fn is_of_object_owner(action: Action) -> bool {
     )
 }
 
-/// Returns the permission in an ACL that allows the action. For actions that the object's owner decides
-/// about, it is in the object's ACL, otherwise in the bucket's.
+/// Returns the permission in an ACL that allows the action. For actions that the object's owner
+/// decides about, it is in the object's ACL, otherwise in the bucket's.
 const fn permission_for(action: Action) -> Option<Permission> {
     Some(match action {
         Action::GetObject
@@ -266,8 +284,12 @@ const fn permission_for(action: Action) -> Option<Permission> {
         | Action::ListBucketMultipartUploads
         | Action::ListBucketVersions => Permission::Read,
         Action::DeleteObject | Action::PutObject => Permission::Write,
-        Action::GetBucketAcl | Action::GetObjectAcl | Action::GetObjectVersionAcl => Permission::ReadAcp,
-        Action::PutBucketAcl | Action::PutObjectAcl | Action::PutObjectVersionAcl => Permission::WriteAcp,
+        Action::GetBucketAcl | Action::GetObjectAcl | Action::GetObjectVersionAcl => {
+            Permission::ReadAcp
+        }
+        Action::PutBucketAcl | Action::PutObjectAcl | Action::PutObjectVersionAcl => {
+            Permission::WriteAcp
+        }
         _ => return None,
     })
 }
@@ -301,7 +323,12 @@ mod tests {
     }
 
     /// Asks for a user, or for an anonymous requester if the id is empty.
-    fn ask(user_id: &str, action: Action, object: Option<Object<'_>>, rules: &Rules<'_>) -> Verdict {
+    fn ask(
+        user_id: &str,
+        action: Action,
+        object: Option<Object<'_>>,
+        rules: &Rules<'_>,
+    ) -> Verdict {
         let resource = match action.scope() {
             Scope::Service => (None, None),
             Scope::Bucket => (Some("bucket"), None),
@@ -324,7 +351,11 @@ mod tests {
             email: None,
         };
         let question = Question {
-            requester: if user_id.is_empty() { Requester::Anonymous } else { Requester::User(&identity) },
+            requester: if user_id.is_empty() {
+                Requester::Anonymous
+            } else {
+                Requester::User(&identity)
+            },
             action,
             bucket,
             key,
@@ -349,8 +380,18 @@ mod tests {
             let is_open = action.scope() == Scope::Service;
             let upload = object("main", None);
             assert!(is_allowed(ask("main", action, None, &rules)), "{}", action.name());
-            assert_eq!(is_allowed(ask("alt", action, upload, &rules)), is_open, "{}", action.name());
-            assert_eq!(ask("", action, None, &rules), Verdict::Denied(Reason::NoRule), "{}", action.name());
+            assert_eq!(
+                is_allowed(ask("alt", action, upload, &rules)),
+                is_open,
+                "{}",
+                action.name()
+            );
+            assert_eq!(
+                ask("", action, None, &rules),
+                Verdict::Denied(Reason::NoRule),
+                "{}",
+                action.name()
+            );
         }
     }
 
@@ -361,7 +402,12 @@ mod tests {
             let allowed = |resource| is_allowed(ask_about("main", action, resource, None, &rules));
             let scope = action.scope();
             assert_eq!(allowed((None, None)), scope == Scope::Service, "{}", action.name());
-            assert_eq!(allowed((Some("bucket"), None)), scope != Scope::Object, "{}", action.name());
+            assert_eq!(
+                allowed((Some("bucket"), None)),
+                scope != Scope::Object,
+                "{}",
+                action.name()
+            );
         }
     }
 
@@ -374,7 +420,8 @@ mod tests {
             email: None,
         };
         assert_eq!(Requester::User(&identity).user_id(), None);
-        let rules = Rules { owner: Some(""), ownership: Ownership::ObjectWriter, ..Rules::default() };
+        let rules =
+            Rules { owner: Some(""), ownership: Ownership::ObjectWriter, ..Rules::default() };
         let verdict = ask("", Action::GetObject, Some(Object::MISSING), &rules);
         assert_eq!(verdict, Verdict::Denied(Reason::NoRule));
     }
@@ -395,7 +442,8 @@ mod tests {
     fn a_policy_allows_others_unless_public_policies_are_restricted() {
         let policy = policy(EVERYBODY_MAY_DO_ALL);
         let open = Rules { owner: Some("main"), policy: Some(&policy), ..Rules::default() };
-        let block = PublicAccessBlock { restrict_public_buckets: true, ..PublicAccessBlock::default() };
+        let block =
+            PublicAccessBlock { restrict_public_buckets: true, ..PublicAccessBlock::default() };
         let restricted = Rules { block, ..open };
         for &action in Action::ALL.iter().filter(|action| action.scope() != Scope::Service) {
             for user in ["alt", ""] {
@@ -447,7 +495,8 @@ mod tests {
             for &action in Action::ALL.iter().filter(|action| action.scope() != Scope::Service) {
                 let lists = |table: &[(A, P)]| {
                     let listed = table.iter().find(|(listed, _)| *listed == action);
-                    listed.is_some_and(|(_, wanted)| granted == *wanted || granted == P::FullControl)
+                    listed
+                        .is_some_and(|(_, wanted)| granted == *wanted || granted == P::FullControl)
                 };
                 let verdict = ask("friend", action, Some(Object::MISSING), &of_bucket);
                 assert_eq!(is_allowed(verdict), lists(buckets), "{} {granted:?}", action.name());
@@ -456,24 +505,38 @@ mod tests {
                 // Other users have no grant, and without ACLs none counts.
                 assert!(!is_allowed(ask("alt", action, object("writer", Some(&acl)), &of_bucket)));
                 let enforced = Rules { ownership: Ownership::BucketOwnerEnforced, ..of_bucket };
-                assert!(!is_allowed(ask("friend", action, object("writer", Some(&acl)), &enforced)));
+                assert!(!is_allowed(ask(
+                    "friend",
+                    action,
+                    object("writer", Some(&acl)),
+                    &enforced
+                )));
             }
         }
     }
 
     #[test]
     fn a_public_acl_can_be_ignored_as_a_whole() {
-        let public = acl(&[(user("friend"), Permission::Read), (Grantee::AllUsers, Permission::Read)]);
+        let public =
+            acl(&[(user("friend"), Permission::Read), (Grantee::AllUsers, Permission::Read)]);
         let private = acl(&[(user("friend"), Permission::Read)]);
         let block = PublicAccessBlock { ignore_public_acls: true, ..PublicAccessBlock::default() };
-        let rules =
-            Rules { owner: Some("main"), ownership: Ownership::ObjectWriter, block, ..Rules::default() };
+        let rules = Rules {
+            owner: Some("main"),
+            ownership: Ownership::ObjectWriter,
+            block,
+            ..Rules::default()
+        };
         for (acl, user, expected) in [
             (&public, "friend", Verdict::Denied(Reason::PublicAclIgnored(0))),
             (&public, "", Verdict::Denied(Reason::PublicAclIgnored(1))),
             (&private, "friend", Verdict::Allowed(Reason::ObjectGrant(0))),
         ] {
-            assert_eq!(ask(user, Action::GetObject, object("main", Some(acl)), &rules), expected, "{user}");
+            assert_eq!(
+                ask(user, Action::GetObject, object("main", Some(acl)), &rules),
+                expected,
+                "{user}"
+            );
         }
         let rules = Rules { acl: Some(&public), ..rules };
         let verdict = ask("", Action::ListBucket, None, &rules);
@@ -533,15 +596,23 @@ mod tests {
             let rules = Rules { owner: Some("main"), policy: Some(&policy), ..Rules::default() };
             assert_eq!(may_write("log/a", &rules), expected, "{principal} {condition}");
             assert!(!may_write("other/a", &rules), "{principal} {condition}");
-            assert!(!may_write("log/a", &Rules { owner: Some("alt"), ..rules }), "{principal} {condition}");
+            assert!(
+                !may_write("log/a", &Rules { owner: Some("alt"), ..rules }),
+                "{principal} {condition}"
+            );
         }
         let grants = acl(&[(Grantee::LogDelivery, Permission::Write)]);
         let rules = Rules { owner: Some("main"), acl: Some(&grants), ..Rules::default() };
         assert!(!may_write("a", &rules), "the bucket has no ACLs");
         assert!(may_write("a", &Rules { ownership: Ownership::ObjectWriter, ..rules }));
-        let others =
-            acl(&[(Grantee::AuthenticatedUsers, Permission::Write), (user("main"), Permission::Write)]);
-        assert!(!may_write("a", &Rules { ownership: Ownership::ObjectWriter, acl: Some(&others), ..rules }));
+        let others = acl(&[
+            (Grantee::AuthenticatedUsers, Permission::Write),
+            (user("main"), Permission::Write),
+        ]);
+        assert!(!may_write(
+            "a",
+            &Rules { ownership: Ownership::ObjectWriter, acl: Some(&others), ..rules }
+        ));
     }
 
     #[test]

@@ -11,11 +11,12 @@
 //!   UNSIGNED-PAYLOAD                          how the body is protected
 //! ```
 //!
-//! Two forms are tried. [`Form::Recoded`] is what AWS computes: each part is decoded once and encoded again.
-//! Some clients sign the bytes that they send, even if AWS would encode them otherwise (`%2F` in a path,
-//! lower-case `%c3`). [`Form::Raw`] is for them. This is safe: if a raw text equals a signed canonical text,
-//! both decode to the same bytes and so name the same resource and parameters. The only exception is a raw
-//! `+` in a query, which is not tried: its signer may mean a plus, but S3 reads a space.
+//! Two forms are tried. [`Form::Recoded`] is what AWS computes: each part is decoded once and
+//! encoded again. Some clients sign the bytes that they send, even if AWS would encode them
+//! otherwise (`%2F` in a path, lower-case `%c3`). [`Form::Raw`] is for them. This is safe: if a raw
+//! text equals a signed canonical text, both decode to the same bytes and so name the same resource
+//! and parameters. The only exception is a raw `+` in a query, which is not tried: its signer may
+//! mean a plus, but S3 reads a space.
 //!
 //! Invariants: no input causes a panic; the output is at most three times as long as the head.
 //!
@@ -36,8 +37,14 @@ pub(crate) enum Form {
     Raw,
 }
 
-/// Builds the canonical request. `signed_headers` is the list as sent: lower-case names, separated by `;`.
-pub(crate) fn canonical_request(parts: &Parts, signed_headers: &str, payload: &str, form: Form) -> Vec<u8> {
+/// Builds the canonical request. `signed_headers` is the list as sent: lower-case names, separated
+/// by `;`.
+pub(crate) fn canonical_request(
+    parts: &Parts,
+    signed_headers: &str,
+    payload: &str,
+    form: Form,
+) -> Vec<u8> {
     let mut out = Vec::with_capacity(1024);
     out.extend_from_slice(parts.method.as_str().as_bytes());
     out.push(b'\n');
@@ -94,15 +101,18 @@ fn write_query(query: &str, form: Form, out: &mut Vec<u8>) {
     }
 }
 
-/// Writes all values of a header, joined by commas. Each value is trimmed, and several blanks become one. A
-/// listed header that is missing counts as empty. If a proxy has removed it, the signature does not match.
+/// Writes all values of a header, joined by commas. Each value is trimmed, and several blanks
+/// become one. A listed header that is missing counts as empty. If a proxy has removed it, the
+/// signature does not match.
 pub(crate) fn write_values(headers: &HeaderMap, name: &str, out: &mut Vec<u8>) {
     for (position, value) in headers.get_all(name).iter().enumerate() {
         if position > 0 {
             out.push(b',');
         }
-        let words =
-            value.as_bytes().split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty());
+        let words = value
+            .as_bytes()
+            .split(|byte| matches!(byte, b' ' | b'\t'))
+            .filter(|word| !word.is_empty());
         for (position, word) in words.enumerate() {
             if position > 0 {
                 out.push(b' ');
@@ -134,7 +144,10 @@ mod tests {
             "host",
             Form::Recoded,
         );
-        assert_eq!(text, "GET\n/b\na=1&a=2&a-b=1&prefix=d%2Fe&z=\nhost:h\n\nhost\nUNSIGNED-PAYLOAD");
+        assert_eq!(
+            text,
+            "GET\n/b\na=1&a=2&a-b=1&prefix=d%2Fe&z=\nhost:h\n\nhost\nUNSIGNED-PAYLOAD"
+        );
     }
 
     #[test]
@@ -151,10 +164,17 @@ mod tests {
 
     #[test]
     fn values_are_trimmed_folded_and_joined() {
-        let headers =
-            [("host", "h"), ("x-amz-meta-a", "  one   two\tthree "), ("x-amz-meta-a", "four"), ("empty", "")];
+        let headers = [
+            ("host", "h"),
+            ("x-amz-meta-a", "  one   two\tthree "),
+            ("x-amz-meta-a", "four"),
+            ("empty", ""),
+        ];
         let text = canonical("/", &headers, "absent;empty;host;x-amz-meta-a", Form::Recoded);
-        assert!(text.contains("\nabsent:\nempty:\nhost:h\nx-amz-meta-a:one two three,four\n\n"), "{text}");
+        assert!(
+            text.contains("\nabsent:\nempty:\nhost:h\nx-amz-meta-a:one two three,four\n\n"),
+            "{text}"
+        );
     }
 
     #[test]

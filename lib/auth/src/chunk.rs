@@ -1,4 +1,5 @@
-//! Removes the `aws-chunked` framing from a body while it arrives, and checks every signature in it.
+//! Removes the `aws-chunked` framing from a body while it arrives, and checks every signature in
+//! it.
 //!
 //! ```text
 //!   10000;chunk-signature=<64 hex>\r\n        size in hex; no extension if chunks are not signed
@@ -9,14 +10,14 @@
 //!   \r\n
 //! ```
 //!
-//! Each chunk's signature covers the digest of its data and the previous signature. For the first chunk
-//! that is the signature of the request. So nobody can change, reorder, remove or add chunks. A signature
-//! can be checked only after its chunk, so the decoder's data is **provisional** until
+//! Each chunk's signature covers the digest of its data and the previous signature. For the first
+//! chunk that is the signature of the request. So nobody can change, reorder, remove or add chunks.
+//! A signature can be checked only after its chunk, so the decoder's data is **provisional** until
 //! [`ChunkDecoder::finish`] returns `Ok`.
 //!
-//! minio-go ends a trailer line with only `\n` and sends an empty line before the trailer's signature, like
-//! the examples in Amazon's guide. Both are accepted. Unlike AWS, chunks smaller than 8 KiB are accepted too,
-//! because small streams produce them.
+//! minio-go ends a trailer line with only `\n` and sends an empty line before the trailer's
+//! signature, like the examples in Amazon's guide. Both are accepted. Unlike AWS, chunks smaller
+//! than 8 KiB are accepted too, because small streams produce them.
 //!
 //! Invariants:
 //! * The result does not depend on how the input is split into pieces.
@@ -82,16 +83,27 @@ impl ChunkSigner {
     /// Returns whether `provided` signs the next chunk, whose digest is `digest`. If
     /// so, it becomes the previous one.
     fn accepts_chunk(&mut self, digest: [u8; 32], provided: &[u8]) -> bool {
-        self.accepts("AWS4-HMAC-SHA256-PAYLOAD\n", &[EMPTY_SHA256.as_bytes(), b"\n"], digest, provided)
+        self.accepts(
+            "AWS4-HMAC-SHA256-PAYLOAD\n",
+            &[EMPTY_SHA256.as_bytes(), b"\n"],
+            digest,
+            provided,
+        )
     }
 
     fn accepts_trailer(&mut self, digest: [u8; 32], provided: &[u8]) -> bool {
         self.accepts("AWS4-HMAC-SHA256-TRAILER\n", &[], digest, provided)
     }
 
-    fn accepts(&mut self, algorithm: &str, middle: &[&[u8]], digest: [u8; 32], provided: &[u8]) -> bool {
-        let mut mac =
-            Hmac::<Sha256>::new_from_slice(self.key.as_bytes()).expect("HMAC takes keys of any size");
+    fn accepts(
+        &mut self,
+        algorithm: &str,
+        middle: &[&[u8]],
+        digest: [u8; 32],
+        provided: &[u8],
+    ) -> bool {
+        let mut mac = Hmac::<Sha256>::new_from_slice(self.key.as_bytes())
+            .expect("HMAC takes keys of any size");
         mac.update(algorithm.as_bytes());
         mac.update(self.context.as_bytes());
         mac.update(&self.previous);
@@ -167,15 +179,21 @@ impl ChunkDecoder {
         let (signed, has_trailers, mode) = match payload {
             Payload::Signed(_) | Payload::Unsigned => return Ok(None),
             Payload::StreamingSigned => (true, false, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"),
-            Payload::StreamingSignedTrailer => (true, true, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"),
-            Payload::StreamingUnsignedTrailer => (false, true, "STREAMING-UNSIGNED-PAYLOAD-TRAILER"),
+            Payload::StreamingSignedTrailer => {
+                (true, true, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER")
+            }
+            Payload::StreamingUnsignedTrailer => {
+                (false, true, "STREAMING-UNSIGNED-PAYLOAD-TRAILER")
+            }
         };
         if signed && signer.is_none() {
             return Err(AuthError::StreamingUnsignedRequest);
         }
         let declared_trailers = declared_trailers(headers)?;
         if !has_trailers && !declared_trailers.is_empty() {
-            return Err(malformed_trailer(format!("{mode} has no trailer, yet x-amz-trailer declares one")));
+            return Err(malformed_trailer(format!(
+                "{mode} has no trailer, yet x-amz-trailer declares one"
+            )));
         }
         Ok(Some(ChunkDecoder {
             mode,
@@ -206,7 +224,8 @@ impl ChunkDecoder {
         &self.declared_trailers
     }
 
-    /// Decodes the next piece of the body and appends its data to `data`, in order and without empty pieces.
+    /// Decodes the next piece of the body and appends its data to `data`, in order and without
+    /// empty pieces.
     pub fn feed(&mut self, mut input: Bytes, data: &mut Vec<Bytes>) -> Result<(), AuthError> {
         while !input.is_empty() {
             if let Err(error) = self.step(&mut input, data) {
@@ -218,14 +237,17 @@ impl ChunkDecoder {
         Ok(())
     }
 
-    /// Ends the body. The data that [`Self::feed`] returned is correct and complete only if this succeeds.
+    /// Ends the body. The data that [`Self::feed`] returned is correct and complete only if this
+    /// succeeds.
     pub fn finish(self) -> Result<Vec<Trailer>, AuthError> {
         match self.state {
             State::Done { .. } => Ok(self.trailers),
             State::Failed(error) => Err(error),
-            State::Size | State::Data { .. } | State::DataEnd | State::FinalEnd | State::Trailer => {
-                Err(self.incomplete(self.received))
-            }
+            State::Size
+            | State::Data { .. }
+            | State::DataEnd
+            | State::FinalEnd
+            | State::Trailer => Err(self.incomplete(self.received)),
         }
     }
 
@@ -272,8 +294,11 @@ impl ChunkDecoder {
             State::Done { tail } => {
                 let piece = input.split_to(input.len());
                 *tail += piece.len();
-                if *tail > TAIL_BYTES_MAX || piece.iter().any(|byte| !matches!(byte, b'\r' | b'\n')) {
-                    return Err(AuthError::MalformedChunk { reason: "bytes follow the end of the body" });
+                if *tail > TAIL_BYTES_MAX || piece.iter().any(|byte| !matches!(byte, b'\r' | b'\n'))
+                {
+                    return Err(AuthError::MalformedChunk {
+                        reason: "bytes follow the end of the body",
+                    });
                 }
             }
             State::Failed(error) => return Err(error.clone()),
@@ -281,7 +306,8 @@ impl ChunkDecoder {
         Ok(())
     }
 
-    /// Moves input into the line, up to and including its `\n`. Returns whether the line is complete.
+    /// Moves input into the line, up to and including its `\n`. Returns whether the line is
+    /// complete.
     fn take_line(&mut self, input: &mut Bytes, bytes_max: usize) -> Result<bool, AuthError> {
         let end = input.iter().take(bytes_max).position(|byte| *byte == b'\n');
         let piece = input.split_to(end.map_or(input.len().min(bytes_max), |at| at + 1));
@@ -302,16 +328,18 @@ impl ChunkDecoder {
 
     fn on_size_line(&mut self) -> Result<(), AuthError> {
         let line = std::mem::take(&mut self.line);
-        let line = line
-            .strip_suffix(b"\r\n")
-            .ok_or(AuthError::MalformedChunk { reason: "a chunk's size line does not end in CR LF" })?;
+        let line = line.strip_suffix(b"\r\n").ok_or(AuthError::MalformedChunk {
+            reason: "a chunk's size line does not end in CR LF",
+        })?;
         let digits_len = line.iter().position(|byte| *byte == b';').unwrap_or(line.len());
         let (digits, extension) = line.split_at(digits_len);
         let size = chunk_size(digits)?;
         match (&self.signer, extension) {
             (None, b"") => {}
             (None, _) => {
-                return Err(AuthError::MalformedChunk { reason: "an unsigned chunk carries an extension" });
+                return Err(AuthError::MalformedChunk {
+                    reason: "an unsigned chunk carries an extension",
+                });
             }
             (Some(_), extension) => {
                 self.chunk_signature = extension
@@ -380,9 +408,13 @@ impl ChunkDecoder {
             return Err(malformed_trailer("a trailer follows an empty line"));
         }
         if !self.declared_trailers.contains(&trailer.name) {
-            return Err(malformed_trailer(format!("{} was not declared in x-amz-trailer", trailer.name)));
+            return Err(malformed_trailer(format!(
+                "{} was not declared in x-amz-trailer",
+                trailer.name
+            )));
         }
-        if self.trailers.len() == TRAILERS_MAX || self.trailers.iter().any(|other| other.name == trailer.name)
+        if self.trailers.len() == TRAILERS_MAX
+            || self.trailers.iter().any(|other| other.name == trailer.name)
         {
             return Err(malformed_trailer(format!("{} comes twice", trailer.name)));
         }
@@ -390,7 +422,8 @@ impl ChunkDecoder {
         Ok(())
     }
 
-    /// Checks the signature of all trailers, which covers their `name:value` lines in the order of arrival.
+    /// Checks the signature of all trailers, which covers their `name:value` lines in the order of
+    /// arrival.
     fn check_trailers(&mut self, signature: &str) -> Result<(), AuthError> {
         let Some(signer) = &mut self.signer else {
             return Err(malformed_trailer("a signature in a mode without signatures"));
@@ -402,7 +435,9 @@ impl ChunkDecoder {
             }
         }
         if !signer.accepts_trailer(hasher.finalize().into(), signature.as_bytes()) {
-            return Err(AuthError::ChunkSignatureDoesNotMatch { what: "the body's trailer".to_owned() });
+            return Err(AuthError::ChunkSignatureDoesNotMatch {
+                what: "the body's trailer".to_owned(),
+            });
         }
         self.trailer_signed = true;
         Ok(())
@@ -414,7 +449,9 @@ impl ChunkDecoder {
             .iter()
             .find(|declared| !self.trailers.iter().any(|trailer| trailer.name == **declared));
         if let Some(name) = missing {
-            return Err(malformed_trailer(format!("{name} was declared in x-amz-trailer and did not come")));
+            return Err(malformed_trailer(format!(
+                "{name} was declared in x-amz-trailer and did not come"
+            )));
         }
         self.state = State::Done { tail: 0 };
         Ok(())
@@ -426,10 +463,12 @@ impl ChunkDecoder {
 }
 
 fn decoded_len(headers: &HeaderMap, mode: &'static str) -> Result<u64, AuthError> {
-    let value =
-        headers.get("x-amz-decoded-content-length").ok_or(AuthError::MissingDecodedLength { mode })?;
-    let invalid =
-        || AuthError::InvalidDecodedLength { value: clip(&String::from_utf8_lossy(value.as_bytes())) };
+    let value = headers
+        .get("x-amz-decoded-content-length")
+        .ok_or(AuthError::MissingDecodedLength { mode })?;
+    let invalid = || AuthError::InvalidDecodedLength {
+        value: clip(&String::from_utf8_lossy(value.as_bytes())),
+    };
     let text = value.to_str().map_err(|_| invalid())?.trim();
     // `parse` would accept a leading plus.
     if !text.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -470,7 +509,8 @@ fn chunk_size(digits: &[u8]) -> Result<u64, AuthError> {
 
 fn parse_trailer(line: &[u8]) -> Result<Trailer, AuthError> {
     let text = std::str::from_utf8(line).map_err(|_| malformed_trailer("it is not ASCII"))?;
-    let (name, value) = text.split_once(':').ok_or_else(|| malformed_trailer("a line without a colon"))?;
+    let (name, value) =
+        text.split_once(':').ok_or_else(|| malformed_trailer("a line without a colon"))?;
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     let is_text = |byte: u8| byte == b' ' || byte.is_ascii_graphic();
     let value = value.trim();

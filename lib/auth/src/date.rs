@@ -12,8 +12,8 @@ use jiff::{SignedDuration, Timestamp};
 
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
-/// Parses an ISO 8601 time with a zone into milliseconds since the epoch. Unlike [`Timestamp`], which ends a day
-/// earlier, it accepts 9999-12-31T23:59:59Z. People write that for "forever".
+/// Parses an ISO 8601 time with a zone into milliseconds since the epoch. Unlike [`Timestamp`],
+/// which ends a day earlier, it accepts 9999-12-31T23:59:59Z. People write that for "forever".
 pub fn parse_iso_time(text: &str) -> Option<i64> {
     let pieces = Pieces::parse(text).ok()?;
     let offset = SignedDuration::from_secs(pieces.to_numeric_offset()?.seconds().into());
@@ -37,9 +37,16 @@ pub(crate) fn parse_iso_basic(text: &str) -> Option<i64> {
     }
     let year = i16::try_from(digits(&bytes[0..4])?).ok()?;
     let small = |range: std::ops::Range<usize>| i8::try_from(digits(&bytes[range])?).ok();
-    let civil =
-        DateTime::new(year, small(4..6)?, small(6..8)?, small(9..11)?, small(11..13)?, small(13..15)?, 0)
-            .ok()?;
+    let civil = DateTime::new(
+        year,
+        small(4..6)?,
+        small(6..8)?,
+        small(9..11)?,
+        small(11..13)?,
+        small(13..15)?,
+        0,
+    )
+    .ok()?;
     Some(Offset::UTC.to_timestamp(civil).ok()?.as_millisecond())
 }
 
@@ -51,8 +58,10 @@ pub(crate) fn parse_header(text: &str) -> Option<i64> {
     }
     let Ok(time) = httpdate::parse_http_date(text) else {
         // Python's formatdate and `date -R` write the zone as a number.
-        return Some(jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?.as_millisecond())
-            .filter(|ms| *ms >= 0);
+        return Some(
+            jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?.as_millisecond(),
+        )
+        .filter(|ms| *ms >= 0);
     };
     let since_epoch = time.duration_since(std::time::UNIX_EPOCH).ok()?;
     i64::try_from(since_epoch.as_millis()).ok()
@@ -68,7 +77,8 @@ pub(crate) fn iso_extended(ms: i64) -> String {
     format(ms, "%Y-%m-%dT%H:%M:%SZ")
 }
 
-/// Formats a time. One after the year 9999 becomes plain milliseconds, which only error bodies show.
+/// Formats a time. One after the year 9999 becomes plain milliseconds, which only error bodies
+/// show.
 fn format(ms: i64, form: &str) -> String {
     utc_time(ms)
         .and_then(|time| jiff::fmt::strtime::format(form, time).ok())
@@ -76,7 +86,9 @@ fn format(ms: i64, form: &str) -> String {
 }
 
 fn digits(bytes: &[u8]) -> Option<u16> {
-    bytes.iter().try_fold(0u16, |sum, byte| byte.is_ascii_digit().then(|| sum * 10 + u16::from(byte - b'0')))
+    bytes.iter().try_fold(0u16, |sum, byte| {
+        byte.is_ascii_digit().then(|| sum * 10 + u16::from(byte - b'0'))
+    })
 }
 
 #[cfg(test)]

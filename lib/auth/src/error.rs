@@ -1,6 +1,8 @@
-//! All errors of this crate, with the S3 code, status, message and extra elements that AWS sends for them.
+//! All errors of this crate, with the S3 code, status, message and extra elements that AWS sends
+//! for them.
 //!
-//! `Display` is the `<Message>` a client sees, so it follows S3's wording and capitals rather than our own.
+//! `Display` is the `<Message>` a client sees, so it follows S3's wording and capitals rather than
+//! our own.
 //!
 //! Not here: the XML around it (the gateway writes it).
 
@@ -9,15 +11,19 @@ use http::StatusCode;
 use crate::date;
 use crate::redact::REDACTED;
 
-/// Status of a presigned URL whose `X-Amz-Expires` is a number out of range. AWS answers 400 with the same code; the
-/// public S3 suite demands 403 (`test_object_raw_get_x_amz_expires_out_*`), and no client reads the difference.
+/// Status of a presigned URL whose `X-Amz-Expires` is a number out of range. AWS answers 400 with
+/// the same code; the public S3 suite demands 403 (`test_object_raw_get_x_amz_expires_out_*`), and
+/// no client reads the difference.
 pub const PRESIGN_RANGE_STATUS: StatusCode = StatusCode::FORBIDDEN;
 
 /// Maximum length of a client's text that an error repeats, in bytes. It keeps answers small.
 const ECHO_BYTES_MAX: usize = 512;
 
-const EXPECTED_SHA256: &str = "x-amz-content-sha256 must be UNSIGNED-PAYLOAD, STREAMING-UNSIGNED-PAYLOAD-TRAILER, \
-     STREAMING-AWS4-HMAC-SHA256-PAYLOAD, STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER or a valid sha256 value.";
+const EXPECTED_SHA256: &str = "x-amz-content-sha256 must be UNSIGNED-PAYLOAD, \
+                               STREAMING-UNSIGNED-PAYLOAD-TRAILER, \
+                               STREAMING-AWS4-HMAC-SHA256-PAYLOAD, \
+                               STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER or a valid sha256 \
+                               value.";
 
 /// Why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,7 +36,8 @@ pub enum AuthError {
     MissingDate,
     /// The request has credentials in more than one place. We never guess which of them counts.
     #[error(
-        "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query string parameter or the Authorization header should be specified"
+        "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature \
+         query string parameter or the Authorization header should be specified"
     )]
     SeveralMechanisms {
         /// Whether the `Authorization` header is one of them.
@@ -40,7 +47,10 @@ pub enum AuthError {
     #[error("Unsupported Authorization Type")]
     UnsupportedAuthorization,
     /// The settings forbid SigV2.
-    #[error("The authorization mechanism you have provided is not supported. Please use AWS4-HMAC-SHA256.")]
+    #[error(
+        "The authorization mechanism you have provided is not supported. Please use \
+         AWS4-HMAC-SHA256."
+    )]
     SigV2Refused,
     /// The `Authorization` header has a wrong syntax or names another scope.
     #[error("The authorization header is malformed; {reason}")]
@@ -65,11 +75,14 @@ pub enum AuthError {
         reason: &'static str,
     },
     /// A SigV2 URL lacks one of its three parameters.
-    #[error("Query-string authentication requires the Signature, Expires and AWSAccessKeyId parameters")]
+    #[error(
+        "Query-string authentication requires the Signature, Expires and AWSAccessKeyId parameters"
+    )]
     QueryV2Incomplete,
     /// A signed POST form lacks a field.
     #[error(
-        "Bucket POST must contain a field named '{field}'.  If it is specified, please check the order of the fields."
+        "Bucket POST must contain a field named '{field}'.  If it is specified, please check the \
+         order of the fields."
     )]
     FormIncomplete {
         /// The field.
@@ -82,7 +95,10 @@ pub enum AuthError {
         value: String,
     },
     /// A parameter that SigV2 does not sign, so the holder of the URL could have added it.
-    #[error("The parameter {name} is not covered by a version 2 signature. Please use AWS4-HMAC-SHA256.")]
+    #[error(
+        "The parameter {name} is not covered by a version 2 signature. Please use \
+         AWS4-HMAC-SHA256."
+    )]
     QueryV2Uncovered {
         /// The sub-resource.
         name: String,
@@ -143,7 +159,8 @@ pub enum AuthError {
     StreamingUnsignedRequest,
     /// A feature of S3 that is not built.
     #[error(
-        "A header or query you provided requests a function that is not implemented: {what}. Nothing was stored."
+        "A header or query you provided requests a function that is not implemented: {what}. \
+         Nothing was stored."
     )]
     NotImplemented {
         /// Its name.
@@ -160,7 +177,8 @@ pub enum AuthError {
     SignatureDoesNotMatch(Box<Mismatch>),
     /// The signature of a chunk or trailer is wrong.
     #[error(
-        "The request signature we calculated does not match the signature you provided. It is the signature of {what}."
+        "The request signature we calculated does not match the signature you provided. It is \
+         the signature of {what}."
     )]
     ChunkSignatureDoesNotMatch {
         /// Which one.
@@ -188,7 +206,8 @@ pub enum AuthError {
     },
     /// The trailer of an `aws-chunked` body is broken, or not the declared one.
     #[error(
-        "The request contained trailing data that was not well-formed or did not conform to our published schema: {reason}."
+        "The request contained trailing data that was not well-formed or did not conform to our \
+         published schema: {reason}."
     )]
     MalformedTrailer {
         /// What is wrong.
@@ -196,7 +215,8 @@ pub enum AuthError {
     },
     /// The body is shorter or longer than declared, or ends in the middle of its framing.
     #[error(
-        "You did not provide the number of bytes specified by the x-amz-decoded-content-length HTTP header: {declared} declared, {received} received in {mode}."
+        "You did not provide the number of bytes specified by the x-amz-decoded-content-length \
+         HTTP header: {declared} declared, {received} received in {mode}."
     )]
     IncompleteBody {
         /// `x-amz-decoded-content-length`.
@@ -269,7 +289,9 @@ impl AuthError {
             | E::MalformedChunk { .. } => ("InvalidRequest", BAD),
             E::HeaderMalformed { .. } => ("AuthorizationHeaderMalformed", BAD),
             E::QueryMalformed { .. } => ("AuthorizationQueryParametersError", BAD),
-            E::ExpiresOutOfRange { .. } => ("AuthorizationQueryParametersError", PRESIGN_RANGE_STATUS),
+            E::ExpiresOutOfRange { .. } => {
+                ("AuthorizationQueryParametersError", PRESIGN_RANGE_STATUS)
+            }
             E::RequestTimeTooSkewed { .. } => ("RequestTimeTooSkewed", FORBIDDEN),
             E::NotImplemented { .. } => ("NotImplemented", StatusCode::NOT_IMPLEMENTED),
             E::InvalidAccessKeyId { .. } => ("InvalidAccessKeyId", FORBIDDEN),
@@ -351,7 +373,8 @@ impl Mismatch {
         let mut details = vec![
             ("AWSAccessKeyId", self.access_key.clone()),
             ("StringToSign", self.string_to_sign.clone()),
-            // The signature may be valid for another request, as when a link is used with the wrong method.
+            // The signature may be valid for another request, as when a link is used with the wrong
+            // method.
             ("SignatureProvided", REDACTED.to_owned()),
             ("StringToSignBytes", spaced_hex(&self.string_to_sign)),
         ];
@@ -365,7 +388,10 @@ impl Mismatch {
 
 /// Returns a client's text, shortened for an error body.
 pub(crate) fn clip(text: &str) -> String {
-    let end = (0..=ECHO_BYTES_MAX.min(text.len())).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    let end = (0..=ECHO_BYTES_MAX.min(text.len()))
+        .rev()
+        .find(|at| text.is_char_boundary(*at))
+        .unwrap_or(0);
     text[..end].to_owned()
 }
 

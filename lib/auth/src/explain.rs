@@ -1,5 +1,5 @@
-//! Says in a sentence who may do what, or may not, and which rule decided it. This is for operators. Clients are told
-//! less.
+//! Says in a sentence who may do what, or may not, and which rule decided it. This is for
+//! operators. Clients are told less.
 //!
 //! Not here: the decision (see `authorize`).
 
@@ -28,7 +28,9 @@ pub fn explain(question: &Question<'_>, rules: &Rules<'_>, verdict: Verdict) -> 
     let (reason, verb) = match verdict {
         Verdict::Allowed(reason) => (reason, "allows"),
         Verdict::Denied(reason) => (reason, "denies"),
-        Verdict::NeedsObject => return format!("it depends on the object whether {who} may do {what}"),
+        Verdict::NeedsObject => {
+            return format!("it depends on the object whether {who} may do {what}");
+        }
     };
     match reason {
         Reason::SignedIn => format!("every user may do {what}"),
@@ -43,25 +45,32 @@ pub fn explain(question: &Question<'_>, rules: &Rules<'_>, verdict: Verdict) -> 
             format!("grant {} of the object's ACL {verb} {what} to {who}", position + 1)
         }
         Reason::PublicPolicyRestricted(position) => format!(
-            "{} would allow {what} to {who}, but the policy is public and the bucket has RestrictPublicBuckets",
+            "{} would allow {what} to {who}, but the policy is public and the bucket has \
+             RestrictPublicBuckets",
             statement(position)
         ),
         Reason::OnlyBucketOwner(position) => format!(
-            "{} would allow {what} to {who}, but only the bucket's owner may read or change the policy",
+            "{} would allow {what} to {who}, but only the bucket's owner may read or change the \
+             policy",
             statement(position)
         ),
         Reason::PublicAclIgnored(position) => format!(
-            "grant {} of the ACL would allow {what} to {who}, but the ACL is public and the bucket has IgnorePublicAcls",
+            "grant {} of the ACL would allow {what} to {who}, but the ACL is public and the \
+             bucket has IgnorePublicAcls",
             position + 1
         ),
         Reason::UnknownRule => format!(
-            "the bucket has an access rule that is not understood, so {what} is denied to {who} until the owner replaces it"
+            "the bucket has an access rule that is not understood, so {what} is denied to {who} \
+             until the owner replaces it"
         ),
         Reason::TooCostly => format!(
-            "{what} is denied to {who}, because the request's headers or keys are too long to compare with all patterns of the bucket policy"
+            "{what} is denied to {who}, because the request's headers or keys are too long to \
+             compare with all patterns of the bucket policy"
         ),
         Reason::NoRule => format!("no rule allows {what} to {who}"),
-        Reason::NoResource => format!("the request does not name what {} is about", question.action.name()),
+        Reason::NoResource => {
+            format!("the request does not name what {} is about", question.action.name())
+        }
     }
 }
 
@@ -104,12 +113,13 @@ mod tests {
         };
         assert_eq!(
             told(Some("a"), Action::GetObject, None, &rules),
-            "statement 1 of the bucket policy allows s3:GetObject on bucket/a to anonymous requests"
+            "statement 1 of the bucket policy allows s3:GetObject on bucket/a to anonymous \
+             requests"
         );
         assert_eq!(
             told(Some("secret/a"), Action::GetObjectVersion, Some("v"), &rules),
-            "statement 2 (\"KeepSecrets\") of the bucket policy denies s3:GetObjectVersion on version v of bucket/secret/a \
-             to anonymous requests"
+            "statement 2 (\"KeepSecrets\") of the bucket policy denies s3:GetObjectVersion on \
+             version v of bucket/secret/a to anonymous requests"
         );
         assert_eq!(
             told(None, Action::ListBucket, None, &rules),
@@ -118,8 +128,8 @@ mod tests {
         rules.block.restrict_public_buckets = true;
         assert_eq!(
             told(Some("a"), Action::GetObject, None, &rules),
-            "statement 1 of the bucket policy would allow s3:GetObject on bucket/a to anonymous requests, but the policy \
-             is public and the bucket has RestrictPublicBuckets"
+            "statement 1 of the bucket policy would allow s3:GetObject on bucket/a to anonymous \
+             requests, but the policy is public and the bucket has RestrictPublicBuckets"
         );
         assert_eq!(
             told(None, Action::GetObject, None, &rules),

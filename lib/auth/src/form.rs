@@ -1,5 +1,5 @@
-//! The signature of a POST form, with which browsers upload objects. It covers only the form's policy, and the policy
-//! says which fields may follow.
+//! The signature of a POST form, with which browsers upload objects. It covers only the form's
+//! policy, and the policy says which fields may follow.
 //!
 //! Not here: reading the form and checking its policy (gateway).
 
@@ -10,11 +10,12 @@ use crate::settings::Settings;
 use crate::v2::PresentedV2;
 use crate::v4::PresentedV4;
 
-const V4_FIELDS: [&str; 4] = ["X-Amz-Algorithm", "X-Amz-Credential", "X-Amz-Date", "X-Amz-Signature"];
+const V4_FIELDS: [&str; 4] =
+    ["X-Amz-Algorithm", "X-Amz-Credential", "X-Amz-Date", "X-Amz-Signature"];
 const V2_FIELDS: [&str; 2] = ["AWSAccessKeyId", "Signature"];
 
-/// Finds the form's signature, and makes all checks that need no key. `field` returns the value of a field, whatever
-/// the case of its name.
+/// Finds the form's signature, and makes all checks that need no key. `field` returns the value of
+/// a field, whatever the case of its name.
 pub fn parse_form<'a>(
     field: impl Fn(&str) -> Option<&'a str>,
     settings: &Settings,
@@ -29,7 +30,8 @@ pub fn parse_form<'a>(
         (true, true) => Err(AuthError::SeveralMechanisms { has_header: false }),
         (true, false) => {
             let [algorithm, credential, date, signature] = V4_FIELDS.map(needed);
-            PresentedV4::from_form(algorithm?, credential?, date?, signature?, settings).map(Presented::V4)
+            PresentedV4::from_form(algorithm?, credential?, date?, signature?, settings)
+                .map(Presented::V4)
         }
         (false, true) if !settings.sigv2_presign => Err(AuthError::SigV2Refused),
         (false, true) => {
@@ -51,7 +53,10 @@ mod tests {
 
     fn parsed(fields: &[(&str, &str)]) -> Result<Presented, AuthError> {
         let find = |name: &str| {
-            fields.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| *value)
+            fields
+                .iter()
+                .find(|(known, _)| known.eq_ignore_ascii_case(name))
+                .map(|(_, value)| *value)
         };
         parse_form(find, &Settings::default())
     }

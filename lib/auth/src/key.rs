@@ -39,12 +39,14 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// The SigV4 key for one access key, day, region and service. The secret cannot be computed from it.
+/// The SigV4 key for one access key, day, region and service. The secret cannot be computed from
+/// it.
 #[derive(Clone)]
 pub struct SigningKey(Zeroizing<[u8; 32]>);
 
 impl SigningKey {
-    /// Derives the key as Amazon's own signer does. Returns `None` if `day` is not of the form `YYYYMMDD`.
+    /// Derives the key as Amazon's own signer does. Returns `None` if `day` is not of the form
+    /// `YYYYMMDD`.
     pub fn derive(secret: &SecretKey, day: &str, region: &str, service: &str) -> Option<Self> {
         let midnight = date::parse_iso_basic(&format!("{day}T000000Z"))?;
         let time = UNIX_EPOCH.checked_add(Duration::from_millis(u64::try_from(midnight).ok()?))?;
@@ -57,8 +59,8 @@ impl SigningKey {
         SigningKey(Zeroizing::new(key))
     }
 
-    /// Returns a key to use for an unknown access key, so that refusing it takes as long as refusing a bad
-    /// signature. A request that this key verifies must still be refused.
+    /// Returns a key to use for an unknown access key, so that refusing it takes as long as
+    /// refusing a bad signature. A request that this key verifies must still be refused.
     pub fn decoy() -> Self {
         SigningKey::from_bytes([0x5a; 32])
     }
@@ -70,10 +72,12 @@ impl SigningKey {
 
     /// Returns the HMAC-SHA256 of `message` with this key, in lower-case hex.
     pub(crate) fn sign(&self, message: &[u8]) -> [u8; 64] {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.0[..]).expect("HMAC takes keys of any size");
+        let mut mac =
+            Hmac::<Sha256>::new_from_slice(&self.0[..]).expect("HMAC takes keys of any size");
         mac.update(message);
         let mut text = [0; 64];
-        hex::encode_to_slice(mac.finalize().into_bytes(), &mut text).expect("64 digits hold 32 bytes");
+        hex::encode_to_slice(mac.finalize().into_bytes(), &mut text)
+            .expect("64 digits hold 32 bytes");
         text
     }
 }
@@ -86,8 +90,8 @@ impl fmt::Debug for SigningKey {
 
 /// Returns the HMAC-SHA1 of a SigV2 string to sign.
 pub fn sign_v2(secret: &SecretKey, string_to_sign: &str) -> [u8; 20] {
-    let mut mac =
-        Hmac::<Sha1>::new_from_slice(secret.expose().as_bytes()).expect("HMAC takes keys of any size");
+    let mut mac = Hmac::<Sha1>::new_from_slice(secret.expose().as_bytes())
+        .expect("HMAC takes keys of any size");
     mac.update(string_to_sign.as_bytes());
     mac.finalize().into_bytes().into()
 }

@@ -1,4 +1,5 @@
-//! Authentication and authorization of S3 requests: who sent the request, is it genuine, and is it allowed?
+//! Authentication and authorization of S3 requests: who sent the request, is it genuine, and is it
+//! allowed?
 //!
 //! Requests are verified in two phases, because secrets never leave the Ozone Manager:
 //!
@@ -11,27 +12,28 @@
 //!
 //! * [`parse`](fn@parse) finds out how the request is signed: SigV4 or SigV2, in the header or the
 //!   query, or not at all. There is no default.
-//! * [`PresentedV4::verify`] and [`PresentedV2::verify`] compute the signature again. For SigV4 the caller
-//!   supplies the *signing key* for the access key, day, region and service. For SigV2 it supplies the HMAC
-//!   of [`PresentedV2::strings_to_sign`].
+//! * [`PresentedV4::verify`] and [`PresentedV2::verify`] compute the signature again. For SigV4 the
+//!   caller supplies the *signing key* for the access key, day, region and service. For SigV2 it
+//!   supplies the HMAC of [`PresentedV2::strings_to_sign`].
 //! * [`ChunkDecoder`] removes the `aws-chunked` framing from a body and checks the
 //!   signature of every chunk and trailer.
 //! * [`authorize`](fn@authorize) decides whether the request is allowed, by the bucket's owner, its
 //!   [`Policy`] and ACLs. What no rule allows is denied.
 //!
-//! Modules: `parse` finds the signature, `form` that of a POST form; `v4` and `v2` verify it; `canonical` builds the canonical request;
-//! `uri` decodes and encodes the URI; `chunk` decodes framed bodies; `payload` tells how the body is
-//! protected; `key` has the secrets; `date` parses dates; `error` has every error with its S3 code.
-//! `identity`, `action` and `question` describe a request to the authorizer, `acl` and `policy` are the
-//! rules, `authorize` decides, and `explain` says why. `redact` keeps credentials out of answers and logs.
+//! Modules: `parse` finds the signature, `form` that of a POST form; `v4` and `v2` verify it;
+//! `canonical` builds the canonical request; `uri` decodes and encodes the URI; `chunk` decodes
+//! framed bodies; `payload` tells how the body is protected; `key` has the secrets; `date` parses
+//! dates; `error` has every error with its S3 code. `identity`, `action` and `question` describe a
+//! request to the authorizer, `acl` and `policy` are the rules, `authorize` decides, and `explain`
+//! says why. `redact` keeps credentials out of answers and logs.
 //!
 //! Invariants:
 //! * Nothing here does I/O, reads a clock or panics on input.
 //! * The URI is used as received. It is never rewritten or normalised.
 //! * Secrets and signatures are compared in constant time and never printed.
 //!
-//! Not here: storing and caching keys, policies and ACLs (gateway and Ozone Manager), checksums of bodies
-//! (gateway).
+//! Not here: storing and caching keys, policies and ACLs (gateway and Ozone Manager), checksums of
+//! bodies (gateway).
 
 mod acl;
 mod action;
@@ -59,7 +61,8 @@ pub use acl::{Ownership, PublicAccessBlock};
 pub use action::{Action, Scope};
 pub use authorize::{Reason, Rules, Verdict, authorize, may_learn_absence};
 pub use chunk::{
-    CHUNK_LINE_BYTES_MAX, ChunkDecoder, TRAILER_BYTES_MAX, TRAILER_LINE_BYTES_MAX, TRAILERS_MAX, Trailer,
+    CHUNK_LINE_BYTES_MAX, ChunkDecoder, TRAILER_BYTES_MAX, TRAILER_LINE_BYTES_MAX, TRAILERS_MAX,
+    Trailer,
 };
 pub use date::{parse_iso_time, utc_time};
 pub use error::{AuthError, Mismatch, PRESIGN_RANGE_STATUS};

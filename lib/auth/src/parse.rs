@@ -67,7 +67,9 @@ pub fn parse(parts: &Parts, now_ms: UnixMs, settings: &Settings) -> Result<Prese
     let now_ms = i64::try_from(now_ms).unwrap_or(i64::MAX);
 
     match (authorization, in_query.v4, in_query.v2) {
-        (Some(_), true, _) | (Some(_), _, true) => Err(AuthError::SeveralMechanisms { has_header: true }),
+        (Some(_), true, _) | (Some(_), _, true) => {
+            Err(AuthError::SeveralMechanisms { has_header: true })
+        }
         (None, true, true) => Err(AuthError::SeveralMechanisms { has_header: false }),
         (Some(value), false, false) => {
             refuse_session_token(parts, query)?;
@@ -86,8 +88,8 @@ pub fn parse(parts: &Parts, now_ms: UnixMs, settings: &Settings) -> Result<Prese
     }
 }
 
-/// The kinds of credentials in the query. The case of names does not matter, so that a credential with a
-/// wrong case is refused and not ignored.
+/// The kinds of credentials in the query. The case of names does not matter, so that a credential
+/// with a wrong case is refused and not ignored.
 struct QueryCredentials {
     v4: bool,
     v2: bool,
@@ -100,8 +102,9 @@ impl QueryCredentials {
             found.v4 |= ["X-Amz-Algorithm", "X-Amz-Credential", "X-Amz-Signature"]
                 .iter()
                 .any(|wanted| uri::is_ignoring_case(name, wanted));
-            found.v2 |=
-                ["AWSAccessKeyId", "Signature"].iter().any(|wanted| uri::is_ignoring_case(name, wanted));
+            found.v2 |= ["AWSAccessKeyId", "Signature"]
+                .iter()
+                .any(|wanted| uri::is_ignoring_case(name, wanted));
         }
         found
     }
@@ -117,7 +120,9 @@ fn authorization_header(
     match scheme {
         // As on AWS, a request with an empty header does not count as anonymous.
         "" => Err(AuthError::AccessDenied),
-        "AWS4-HMAC-SHA256" => PresentedV4::from_header(parts, rest, now_ms, settings).map(Presented::V4),
+        "AWS4-HMAC-SHA256" => {
+            PresentedV4::from_header(parts, rest, now_ms, settings).map(Presented::V4)
+        }
         "AWS4-ECDSA-P256-SHA256" => {
             Err(AuthError::NotImplemented { what: "AWS4-ECDSA-P256-SHA256 (SigV4A)".to_owned() })
         }
@@ -140,7 +145,8 @@ fn anonymous(parts: &Parts, query: &str) -> Result<Presented, AuthError> {
 /// Returns the mode in `x-amz-content-sha256`, if the header is sent.
 pub(crate) fn payload_header(headers: &HeaderMap) -> Result<Option<Payload>, AuthError> {
     let Some(value) = headers.get(X_AMZ_CONTENT_SHA256) else { return Ok(None) };
-    let value = value.to_str().map_err(|_| AuthError::InvalidContentSha256 { value: String::new() })?;
+    let value =
+        value.to_str().map_err(|_| AuthError::InvalidContentSha256 { value: String::new() })?;
     Payload::parse(value.trim()).map(Some)
 }
 
@@ -155,13 +161,15 @@ fn refuse_repeated_headers(headers: &HeaderMap) -> Result<(), AuthError> {
     }
 }
 
-/// Returns whether a repeated header with this name is refused. A signature covers the values joined by
-/// commas, so the holder of a signed request could split one value into two lines. A server that reads only
-/// the first line would then act on a part of what was signed.
+/// Returns whether a repeated header with this name is refused. A signature covers the values
+/// joined by commas, so the holder of a signed request could split one value into two lines. A
+/// server that reads only the first line would then act on a part of what was signed.
 fn is_single(name: &str) -> bool {
     match name.strip_prefix("x-amz-") {
         Some(rest) => {
-            !rest.starts_with("meta-") && !LIST_HEADERS.contains(&name) && !PROXY_HEADERS.contains(&name)
+            !rest.starts_with("meta-")
+                && !LIST_HEADERS.contains(&name)
+                && !PROXY_HEADERS.contains(&name)
         }
         None => SINGLE_HEADERS.contains(&name),
     }
@@ -174,7 +182,8 @@ fn refuse_session_token(parts: &Parts, query: &str) -> Result<(), AuthError> {
     });
     let in_query = || {
         uri::pairs(query).any(|(name, value)| {
-            !value.is_empty() && SESSION_HEADERS.iter().any(|token| uri::is_ignoring_case(name, token))
+            !value.is_empty()
+                && SESSION_HEADERS.iter().any(|token| uri::is_ignoring_case(name, token))
         })
     };
     if in_header || in_query() {

@@ -68,7 +68,8 @@ impl Payload {
         }
     }
 
-    /// Returns whether every chunk has a signature. Then the request itself must be signed with SigV4.
+    /// Returns whether every chunk has a signature. Then the request itself must be signed with
+    /// SigV4.
     pub(crate) fn has_signed_chunks(&self) -> bool {
         matches!(self, Payload::StreamingSigned | Payload::StreamingSignedTrailer)
     }
@@ -124,7 +125,9 @@ mod tests {
     #[test]
     fn every_mode_reads_back_as_written() {
         let hash = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
-        for text in [hash, UNSIGNED, STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER] {
+        for text in
+            [hash, UNSIGNED, STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER]
+        {
             assert_eq!(Payload::parse(text).unwrap().text(), text);
         }
     }

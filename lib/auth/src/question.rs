@@ -1,7 +1,7 @@
 //! A question to the authorizer: who wants to do what, and the facts that rules can refer to.
 //!
-//! A question holds no header map and no query. It has the parsed values that the operation acts on, so the authorizer cannot
-//! read a request differently than its handler does.
+//! A question holds no header map and no query. It has the parsed values that the operation acts
+//! on, so the authorizer cannot read a request differently than its handler does.
 //!
 //! Not here: the rules and the answer (see `authorize`).
 
@@ -35,8 +35,8 @@ pub struct LoggedBucket {
 }
 
 impl<'a> Requester<'a> {
-    /// Returns the canonical user id. An empty id is an error elsewhere and counts as none, so that it
-    /// matches nobody.
+    /// Returns the canonical user id. An empty id is an error elsewhere and counts as none, so that
+    /// it matches nobody.
     pub(crate) fn user_id(self) -> Option<&'a str> {
         match self {
             Self::Anonymous | Self::LogDelivery(_) => None,
@@ -68,8 +68,8 @@ pub struct Question<'a> {
     pub version_id: Option<&'a str>,
     /// What is known of the object. None if it has not been looked up.
     pub object: Option<Object<'a>>,
-    /// The tags, retention and legal hold that the request sets, by its headers or its body. None while they
-    /// are not known.
+    /// The tags, retention and legal hold that the request sets, by its headers or its body. None
+    /// while they are not known.
     pub settings: Option<&'a KeySettings>,
     /// What a listing asks for.
     pub listing: Listing<'a>,
@@ -92,9 +92,9 @@ impl Question<'_> {
 
 /// The object that a request is about.
 ///
-/// For an action on a multipart upload it is the upload, and its owner is the user who began it. A request
-/// that writes an object with an ACL is also asked for `s3:PutObjectAcl`. For that question it is the new
-/// object.
+/// For an action on a multipart upload it is the upload, and its owner is the user who began it. A
+/// request that writes an object with an ACL is also asked for `s3:PutObjectAcl`. For that question
+/// it is the new object.
 #[derive(Debug, Clone, Copy)]
 pub struct Object<'a> {
     /// The canonical id of its owner. Empty if it has none. Then the bucket's owner counts.
@@ -143,13 +143,15 @@ pub struct Conditions<'a> {
 /// The arguments of a write. Those that its operation does not have are empty.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Writing<'a> {
-    /// Whether it only begins a multipart upload or adds a part. These uses of `s3:PutObject` create no object.
+    /// Whether it only begins a multipart upload or adds a part. These uses of `s3:PutObject`
+    /// create no object.
     pub is_partial: bool,
     /// The condition under which it takes effect.
     pub condition: Option<&'a WriteCondition>,
     /// The name of its canned ACL.
     pub canned_acl: Option<&'a str>,
-    /// The grantees of each permission, such as `id=a,uri=b`: sorted, and without quotes and blanks.
+    /// The grantees of each permission, such as `id=a,uri=b`: sorted, and without quotes and
+    /// blanks.
     pub grants: &'a [(Permission, String)],
     /// The bucket and key that it copies.
     pub copy_source: Option<(&'a str, &'a str)>,
@@ -161,6 +163,7 @@ pub struct Writing<'a> {
     pub storage_class: Option<StorageClass>,
     /// How the object is encrypted.
     pub encryption: Option<&'a DataKeyHolder>,
-    /// Whether the storage class and the encryption are those of a multipart upload that has not been looked up.
+    /// Whether the storage class and the encryption are those of a multipart upload that has not
+    /// been looked up.
     pub is_upload_unknown: bool,
 }

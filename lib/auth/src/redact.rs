@@ -1,7 +1,8 @@
 //! Removes credentials from texts that answers and logs repeat.
 //!
-//! The reader of an answer does not always know the whole request. A browser adds cookies and passwords to the requests of a
-//! script, and a proxy may add tokens. People also paste errors into bug reports.
+//! The reader of an answer does not always know the whole request. A browser adds cookies and
+//! passwords to the requests of a script, and a proxy may add tokens. People also paste errors into
+//! bug reports.
 //!
 //! Invariant: a header's value is shown only if the header is known to hold no credential.
 //!
@@ -14,7 +15,8 @@ use crate::uri;
 /// The text that replaces a credential.
 pub const REDACTED: &str = "XXXXXXXX";
 
-/// Headers, query parameters and form fields that hold credentials. The policy of a form may contain some of the others.
+/// Headers, query parameters and form fields that hold credentials. The policy of a form may
+/// contain some of the others.
 const CREDENTIALS: [&str; 9] = [
     "authorization",
     "cookie",
@@ -44,7 +46,8 @@ const SHOWN_HEADERS: [&str; 11] = [
 /// Prefixes of more such headers. [`CREDENTIALS`] lists the exceptions.
 const SHOWN_PREFIXES: [&str; 4] = ["amz-sdk-", "content-", "if-", "x-amz-"];
 
-/// Returns whether a header, query parameter or form field holds a credential, however its name is spelled.
+/// Returns whether a header, query parameter or form field holds a credential, however its name is
+/// spelled.
 pub fn is_credential(name: &str) -> bool {
     CREDENTIALS.iter().any(|credential| uri::is_ignoring_case(name, credential))
 }
@@ -76,7 +79,8 @@ fn credential_start(parameter: &[u8]) -> Option<usize> {
     (end + 1 < parameter.len() && is_credential(name)).then_some(end + 1)
 }
 
-/// Replaces the credentials in a canonical request of SigV4. Its headers follow the method, the path and the query.
+/// Replaces the credentials in a canonical request of SigV4. Its headers follow the method, the
+/// path and the query.
 pub(crate) fn canonical_request(text: &[u8]) -> String {
     signed_text(text, |line, name| line >= 3 && !is_shown(name))
 }
@@ -86,13 +90,16 @@ pub(crate) fn string_to_sign_v2(text: &str) -> String {
     signed_text(text.as_bytes(), |_, name| is_credential(name))
 }
 
-/// Replaces credentials in queries, and the value of each line `name:value` that `is_hidden` selects by its number and name.
+/// Replaces credentials in queries, and the value of each line `name:value` that `is_hidden`
+/// selects by its number and name.
 fn signed_text(text: &[u8], is_hidden: impl Fn(usize, &str) -> bool) -> String {
     let text = urls(text);
     let text = String::from_utf8_lossy(&text);
     let lines = text.split('\n').enumerate().map(|(number, line)| match line.split_once(':') {
         // An empty value stays, because it shows that a proxy has dropped the header.
-        Some((name, value)) if !value.is_empty() && is_hidden(number, name) => format!("{name}:{REDACTED}"),
+        Some((name, value)) if !value.is_empty() && is_hidden(number, name) => {
+            format!("{name}:{REDACTED}")
+        }
         _ => line.to_owned(),
     });
     lines.collect::<Vec<_>>().join("\n")

@@ -8,7 +8,8 @@ pub const PRESIGN_EXPIRES_S_MAX: u64 = 7 * 24 * 3600;
 /// Settings of request verification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// The service that credential scopes must name. A signature for one service is none for another.
+    /// The service that credential scopes must name. A signature for one service is none for
+    /// another.
     pub service: &'static str,
     /// The region of this service. Errors name it, and `strict_region` requires it.
     pub region: String,
@@ -18,7 +19,8 @@ pub struct Settings {
     /// Accept presigned SigV2 query URLs, which `aws s3 presign` and boto3 still
     /// make in us-east-1. On by default.
     pub sigv2_presign: bool,
-    /// Whether to accept Signature Version 2 in the `Authorization` header too. It needs `sigv2_presign`.
+    /// Whether to accept Signature Version 2 in the `Authorization` header too. It needs
+    /// `sigv2_presign`.
     pub sigv2_header: bool,
     /// Maximum difference between the signing time and our clock, in milliseconds.
     pub max_skew_ms: u64,

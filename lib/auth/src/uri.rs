@@ -1,9 +1,11 @@
 //! Percent-encoding and decoding of the URI as it was received.
 //!
-//! To canonicalise a part, S3 decodes it once and encodes it again with the unreserved characters of RFC
-//! 3986. So a client may send `/` or `~` unencoded and still sign the encoded form. A `+` is a plus in a
-//! path, but a space in a query: object_store and everything built on it send `+` there and sign `%20`. A `%`
-//! without two hex digits means itself.
+//! To canonicalise a part, S3 decodes it once and encodes it again with the unreserved characters
+//! of RFC
+//! 3986. So a client may send `/` or `~` unencoded and still sign the encoded form. A `+` is a plus
+//!       in a
+//! path, but a space in a query: object_store and everything built on it send `+` there and sign
+//! `%20`. A `%` without two hex digits means itself.
 //!
 //! Invariants: no input causes a panic; encoding a canonical text again does not change it.
 
@@ -54,11 +56,16 @@ pub(crate) fn decoded_value(raw: &str) -> impl Iterator<Item = u8> {
 /// Decodes `raw`, encodes it again, and appends it to `out`.
 pub(crate) fn recode(raw: &str, part: Part, out: &mut Vec<u8>) {
     let mut push = |byte: u8| {
-        let is_unreserved = byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
+        let is_unreserved =
+            byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
         if is_unreserved || (byte == b'/' && part == Part::Path) {
             out.push(byte);
         } else {
-            out.extend_from_slice(&[b'%', HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
+            out.extend_from_slice(&[
+                b'%',
+                HEX[usize::from(byte >> 4)],
+                HEX[usize::from(byte & 15)],
+            ]);
         }
     };
     match part {
@@ -67,8 +74,8 @@ pub(crate) fn recode(raw: &str, part: Part, out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes a parameter of a credential. A plus stays a plus, because it is a digit of Base64. Bytes that are
-/// not UTF-8 become replacement characters, which no valid parameter has.
+/// Decodes a parameter of a credential. A plus stays a plus, because it is a digit of Base64. Bytes
+/// that are not UTF-8 become replacement characters, which no valid parameter has.
 pub(crate) fn decode(raw: &str) -> String {
     match raw.contains('%') {
         false => raw.to_owned(),
@@ -84,14 +91,18 @@ pub(crate) fn is(raw: &str, plain: &str) -> bool {
 /// Returns whether the decoded text is `plain`, ignoring case.
 pub(crate) fn is_ignoring_case(raw: &str, plain: &str) -> bool {
     let mut wanted = plain.bytes();
-    Decoded::new(raw).all(|byte| wanted.next().is_some_and(|other| other.eq_ignore_ascii_case(&byte)))
+    Decoded::new(raw)
+        .all(|byte| wanted.next().is_some_and(|other| other.eq_ignore_ascii_case(&byte)))
         && wanted.next().is_none()
 }
 
-/// Returns the `name=value` pairs of a raw query, not decoded, in the order sent. A pair without `=` has an
-/// empty value. Empty pairs are skipped.
+/// Returns the `name=value` pairs of a raw query, not decoded, in the order sent. A pair without
+/// `=` has an empty value. Empty pairs are skipped.
 pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
-    query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+    query
+        .split('&')
+        .filter(|pair| !pair.is_empty())
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
 }
 
 fn nibble(digit: u8) -> Option<u8> {

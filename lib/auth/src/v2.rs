@@ -1,11 +1,13 @@
 //! SigV2: an HMAC-SHA1 of a string with method, date or expiry, `x-amz-*` headers and resource.
 //!
-//! Old clients send it in the `Authorization` header (git-annex, NAS boxes) or make URLs with it (`aws s3 presign`,
-//! boto3 in us-east-1). Of the query, SigV2 signs only a fixed list of sub-resources. Other sub-resources are refused,
-//! because anybody who has seen the request could have added them.
+//! Old clients send it in the `Authorization` header (git-annex, NAS boxes) or make URLs with it
+//! (`aws s3 presign`, boto3 in us-east-1). Of the query, SigV2 signs only a fixed list of
+//! sub-resources. Other sub-resources are refused, because anybody who has seen the request could
+//! have added them.
 //!
-//! When clients presign a request, they move its `x-amz-*` headers into the query. These are signed like headers.
-//! With a signature in the header, no client signs such parameters, so they are refused.
+//! When clients presign a request, they move its `x-amz-*` headers into the query. These are signed
+//! like headers. With a signature in the header, no client signs such parameters, so they are
+//! refused.
 //!
 //! Not here: the secret. The caller has [`PresentedV2::strings_to_sign`] signed
 //! by the service that stores it.
@@ -26,8 +28,8 @@ use crate::uri;
 use crate::v4::{ACCESS_KEY_BYTES_MAX, header_date};
 use crate::verified::{Scheme, Signature, Verified};
 
-/// Query parameters that are part of the signed resource (S3 developer guide, "Signing and authenticating
-/// REST requests", and what botocore and boto sign beyond it).
+/// Query parameters that are part of the signed resource (S3 developer guide, "Signing and
+/// authenticating REST requests", and what botocore and boto sign beyond it).
 const SIGNED_SUBRESOURCES: [&str; 35] = [
     "accelerate",
     "acl",
@@ -195,8 +197,9 @@ impl PresentedV2 {
         &self.payload
     }
 
-    /// Returns the strings that a valid signature may cover. For a bucket there are two, because some clients
-    /// sign a trailing slash that they do not send. `host_bucket` is the bucket that the host names, if any.
+    /// Returns the strings that a valid signature may cover. For a bucket there are two, because
+    /// some clients sign a trailing slash that they do not send. `host_bucket` is the bucket that
+    /// the host names, if any.
     pub fn strings_to_sign(&self, parts: &Parts, host_bucket: Option<&str>) -> Vec<String> {
         let path = parts.uri.path();
         let resource = match host_bucket {
@@ -219,14 +222,19 @@ impl PresentedV2 {
         let mut endings = vec![subresources(query, true), subresources(query, false)];
         endings.dedup();
 
-        let pairs =
-            endings.iter().flat_map(|ending| resources.iter().map(move |resource| (resource, ending)));
+        let pairs = endings
+            .iter()
+            .flat_map(|ending| resources.iter().map(move |resource| (resource, ending)));
         pairs.map(|(resource, ending)| self.string_to_sign(parts, resource, ending)).collect()
     }
 
     /// Compares the signature with the correct one for `string_to_sign`, which is
     /// one of [`Self::strings_to_sign`].
-    pub fn check(&self, string_to_sign: &str, right_signature: &[u8; 20]) -> Result<Verified, AuthError> {
+    pub fn check(
+        &self,
+        string_to_sign: &str,
+        right_signature: &[u8; 20],
+    ) -> Result<Verified, AuthError> {
         let computed = STANDARD.encode(right_signature);
         if same_signature(computed.as_bytes(), self.signature.as_bytes()) {
             let signature = Signature { scheme: self.scheme, signed_ms: self.signed_ms };
@@ -280,7 +288,8 @@ impl PresentedV2 {
     }
 }
 
-/// Refuses sub-resources and payload modes that SigV2 cannot protect. Returns how the body is protected.
+/// Refuses sub-resources and payload modes that SigV2 cannot protect. Returns how the body is
+/// protected.
 fn check_coverage(parts: &Parts, query: &str) -> Result<Payload, AuthError> {
     if let Some(name) = uri::pairs(query)
         .map(|(name, _)| name)
@@ -288,7 +297,8 @@ fn check_coverage(parts: &Parts, query: &str) -> Result<Payload, AuthError> {
     {
         return Err(AuthError::QueryV2Uncovered { name: clip(name) });
     }
-    if let Some((name, _)) = uri::pairs(query).find(|(name, value)| hides_subresource(name, value)) {
+    if let Some((name, _)) = uri::pairs(query).find(|(name, value)| hides_subresource(name, value))
+    {
         return Err(AuthError::QueryV2Uncovered { name: clip(name) });
     }
 
@@ -311,8 +321,9 @@ fn stands_for_header(name: &str) -> bool {
 fn query_parameters(query: &str) -> Result<[String; 3], AuthError> {
     let mut found: [Option<String>; 3] = Default::default();
     for (name, value) in uri::pairs(query) {
-        let Some(slot) =
-            ["AWSAccessKeyId", "Expires", "Signature"].iter().position(|wanted| uri::is(name, wanted))
+        let Some(slot) = ["AWSAccessKeyId", "Expires", "Signature"]
+            .iter()
+            .position(|wanted| uri::is(name, wanted))
         else {
             continue;
         };
@@ -385,7 +396,10 @@ fn subresources(query: &str, keeps_empty_values: bool) -> Vec<u8> {
                 Some((name, value)) => (name, Some(uri::decoded_value(value).collect())),
                 None => (pair, None),
             };
-            SIGNED_SUBRESOURCES.iter().find(|wanted| uri::is(name, wanted)).map(|wanted| (*wanted, value))
+            SIGNED_SUBRESOURCES
+                .iter()
+                .find(|wanted| uri::is(name, wanted))
+                .map(|wanted| (*wanted, value))
         })
         .collect();
     found.sort();
@@ -434,12 +448,16 @@ mod tests {
         let signature = STANDARD.encode(sign_v2(&secret(), string_to_sign));
         let signature = signature.replace('+', "%2B").replace('/', "%2F").replace('=', "%3D");
         let glue = if uri.contains('?') { '&' } else { '?' };
-        format!("{uri}{glue}AWSAccessKeyId=AKIAIOSFODNN7EXAMPLE&Expires=1175139620&Signature={signature}")
+        format!(
+            "{uri}{glue}AWSAccessKeyId=AKIAIOSFODNN7EXAMPLE&Expires=1175139620&\
+             Signature={signature}"
+        )
     }
 
     #[test]
     fn documented_presigned_url_verifies_on_a_bucket_host() {
-        // S3 developer guide, "Query string request authentication alternative": bucket johnsmith by host.
+        // S3 developer guide, "Query string request authentication alternative": bucket johnsmith
+        // by host.
         let uri = "/photos/puppy.jpg?AWSAccessKeyId=AKIAIOSFODNN7EXAMPLE\
                    &Signature=NpgCjnDzrM%2BWFzoENXmpNDUsSn8%3D&Expires=1175139620";
         let parts = parts("GET", uri, &[("host", "johnsmith.s3.amazonaws.com")]);
@@ -449,14 +467,18 @@ mod tests {
 
     #[test]
     fn subresources_and_moved_headers_are_signed() {
-        let string = "PUT\n\ntext/plain\n1175139620\nx-amz-acl:private\n/b/k%20e?partNumber=1&uploadId=a/b";
+        let string =
+            "PUT\n\ntext/plain\n1175139620\nx-amz-acl:private\n/b/k%20e?partNumber=1&uploadId=a/b";
         let uri = signed(
-            "/b/k%20e?uploadId=a%2Fb&partNumber=1&x-amz-acl=private&content-type=text%2Fplain&x-id=1",
+            "/b/k%20e?uploadId=a%2Fb&\
+             partNumber=1&x-amz-acl=private&content-type=text%2Fplain&x-id=1",
             string,
         );
         assert!(verify(&parts("PUT", &uri, &[]), None).is_ok());
         assert!(verify(&parts("PUT", &uri, &[("content-type", "text/plain")]), None).is_ok());
-        for header in [("x-amz-acl", "public-read"), ("x-amz-meta-a", "1"), ("content-type", "text/html")] {
+        for header in
+            [("x-amz-acl", "public-read"), ("x-amz-meta-a", "1"), ("content-type", "text/html")]
+        {
             let error = verify(&parts("PUT", &uri, &[header]), None).unwrap_err();
             assert_eq!(error.s3_code(), "SignatureDoesNotMatch", "{header:?}");
         }
@@ -487,9 +509,17 @@ mod tests {
             (format!("{base}&Expires=1175134999"), "AccessDenied", "expired"),
             (format!("{base}&Expires=1175139620&Expires=1175139621"), "AccessDenied", "requires"),
             (format!("{base}&Expires=1175139620&retention"), "AccessDenied", "retention"),
-            (format!("{base}&Expires=1175139620&partNumber=1%26versionId%3D2"), "AccessDenied", "partNumber"),
+            (
+                format!("{base}&Expires=1175139620&partNumber=1%26versionId%3D2"),
+                "AccessDenied",
+                "partNumber",
+            ),
             (format!("{base}&Expires=1175139620"), "SignatureDoesNotMatch", "does not match"),
-            (format!("{base}&Expires=1175139620&X-Amz-Signature=00"), "InvalidArgument", "Only one"),
+            (
+                format!("{base}&Expires=1175139620&X-Amz-Signature=00"),
+                "InvalidArgument",
+                "Only one",
+            ),
         ] {
             let error = verify(&parts("GET", &uri, &[]), None).unwrap_err();
             assert_eq!(error.s3_code(), code, "{uri}");

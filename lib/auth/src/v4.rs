@@ -1,8 +1,9 @@
 //! SigV4 signatures, in the `Authorization` header or in the query.
 //!
-//! Parsing checks the syntax, the dates and the scope. It also requires that `host` and every `x-amz-*`
-//! header are signed, as AWS does. Otherwise the holder of a presigned URL could add `x-amz-acl`.
-//! `content-type` and `content-md5` may be unsigned, because AWS allows it and several SDKs do not sign them.
+//! Parsing checks the syntax, the dates and the scope. It also requires that `host` and every
+//! `x-amz-*` header are signed, as AWS does. Otherwise the holder of a presigned URL could add
+//! `x-amz-acl`. `content-type` and `content-md5` may be unsigned, because AWS allows it and several
+//! SDKs do not sign them.
 //!
 //! Invariants:
 //! * The value that decides how the body is read (`x-amz-content-sha256`) is always signed.
@@ -33,8 +34,9 @@ pub const ACCESS_KEY_BYTES_MAX: usize = 256;
 /// Maximum length of a region name in bytes.
 pub const REGION_BYTES_MAX: usize = 64;
 
-/// Maximum number of signed headers, and so of the headers of a request. S3 only limits their size. 2 KiB of
-/// user metadata can be 512 headers of four bytes each, such as `ab: cd`. The rest is for other headers.
+/// Maximum number of signed headers, and so of the headers of a request. S3 only limits their size.
+/// 2 KiB of user metadata can be 512 headers of four bytes each, such as `ab: cd`. The rest is for
+/// other headers.
 pub const SIGNED_HEADERS_MAX: usize = 576;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -90,9 +92,10 @@ impl Place {
     fn credential(self, reason: String, region: Option<String>) -> AuthError {
         match self {
             Place::Header => self.malformed(reason, region),
-            Place::Query => {
-                self.malformed(format!("Error parsing the X-Amz-Credential parameter; {reason}"), region)
-            }
+            Place::Query => self.malformed(
+                format!("Error parsing the X-Amz-Credential parameter; {reason}"),
+                region,
+            ),
         }
     }
 }
@@ -107,13 +110,21 @@ impl PresentedV4 {
     ) -> Result<Self, AuthError> {
         let [credential, signed_headers, signature] = header_components(components)?;
         let credential = Credential::parse(credential, Place::Header, settings)?;
-        let payload = parse::payload_header(&parts.headers)?.ok_or(AuthError::MissingContentSha256)?;
+        let payload =
+            parse::payload_header(&parts.headers)?.ok_or(AuthError::MissingContentSha256)?;
         let (request_time, request_ms) = header_date(parts, now_ms, settings)?;
         let is_as_signed = date::parse_iso_basic(&request_time).is_some();
         let timestamp = if is_as_signed { request_time } else { date::iso_basic(request_ms) };
         credential.check_day(&timestamp, Place::Header)?;
         refuse_unsigned_headers(parts, &signed_names(signed_headers, Place::Header)?)?;
-        Ok(PresentedV4::new(Scheme::HeaderV4, &credential, timestamp, signed_headers, signature, payload))
+        Ok(PresentedV4::new(
+            Scheme::HeaderV4,
+            &credential,
+            timestamp,
+            signed_headers,
+            signature,
+            payload,
+        ))
     }
 
     /// Parses the parameters of a presigned URL.
@@ -134,8 +145,9 @@ impl PresentedV4 {
             Some(signature),
         ) = (algorithm, credential, day_time, expires, signed_headers, signature)
         else {
-            let reason = "Query-string authentication version 4 requires the X-Amz-Algorithm, X-Amz-Credential, \
-                          X-Amz-Signature, X-Amz-Date, X-Amz-SignedHeaders, and X-Amz-Expires parameters.";
+            let reason = "Query-string authentication version 4 requires the X-Amz-Algorithm, \
+                          X-Amz-Credential, X-Amz-Signature, X-Amz-Date, X-Amz-SignedHeaders, \
+                          and X-Amz-Expires parameters.";
             return Err(Place::Query.malformed(reason.to_owned(), None));
         };
         check_algorithm(&algorithm)?;
@@ -147,7 +159,14 @@ impl PresentedV4 {
         check_lifetime(request_ms, lifetime_s, now_ms, settings)?;
         let payload = query_payload(parts, &signed_headers, content_sha256.as_deref())?;
         refuse_unsigned_headers(parts, &signed_names(&signed_headers, Place::Query)?)?;
-        Ok(PresentedV4::new(Scheme::QueryV4, &credential, timestamp, &signed_headers, &signature, payload))
+        Ok(PresentedV4::new(
+            Scheme::QueryV4,
+            &credential,
+            timestamp,
+            &signed_headers,
+            &signature,
+            payload,
+        ))
     }
 
     /// Checks the fields of a POST form.
@@ -164,7 +183,14 @@ impl PresentedV4 {
         date::parse_iso_basic(&timestamp)
             .ok_or_else(|| Place::Query.malformed(DATE_FORM.to_owned(), None))?;
         credential.check_day(&timestamp, Place::Query)?;
-        Ok(PresentedV4::new(Scheme::FormV4, &credential, timestamp, "", signature, Payload::Unsigned))
+        Ok(PresentedV4::new(
+            Scheme::FormV4,
+            &credential,
+            timestamp,
+            "",
+            signature,
+            Payload::Unsigned,
+        ))
     }
 
     fn new(
@@ -178,7 +204,10 @@ impl PresentedV4 {
         PresentedV4 {
             scheme,
             access_key: credential.access_key.to_owned(),
-            scope: format!("{}/{}/{}/{TERMINATOR}", credential.day, credential.region, credential.service),
+            scope: format!(
+                "{}/{}/{}/{TERMINATOR}",
+                credential.day, credential.region, credential.service
+            ),
             region_len: credential.region.len(),
             service: credential.service,
             timestamp,
@@ -229,14 +258,16 @@ impl PresentedV4 {
             Err(mismatch) if self.may_have_lost_empty_length(parts) => {
                 let mut restored = parts.clone();
                 restored.headers.insert(CONTENT_LENGTH, 0.into());
-                self.verify_head(&restored, key).map(Verified::with_lost_empty_length).map_err(|_| mismatch)
+                self.verify_head(&restored, key)
+                    .map(Verified::with_lost_empty_length)
+                    .map_err(|_| mismatch)
             }
             outcome => outcome,
         }
     }
 
-    /// Returns whether a proxy may have dropped a signed `Content-Length: 0`. The body must be empty: either the request
-    /// has none, or the signed digest is that of no bytes.
+    /// Returns whether a proxy may have dropped a signed `Content-Length: 0`. The body must be
+    /// empty: either the request has none, or the signed digest is that of no bytes.
     fn may_have_lost_empty_length(&self, parts: &Parts) -> bool {
         let is_empty = !parts.headers.contains_key(TRANSFER_ENCODING)
             || matches!(&self.payload, Payload::Signed(hash) if hash.matches(&Sha256::digest(b"").into()));
@@ -246,11 +277,13 @@ impl PresentedV4 {
     }
 
     fn verify_head(&self, parts: &Parts, key: &SigningKey) -> Result<Verified, AuthError> {
-        let recoded = canonical_request(parts, &self.signed_headers, self.payload.text(), Form::Recoded);
+        let recoded =
+            canonical_request(parts, &self.signed_headers, self.payload.text(), Form::Recoded);
         if !self.is_signed(&recoded, key) {
             // Some clients sign the bytes that they send, not AWS's form of them. See `canonical`.
             let is_ambiguous = parts.uri.query().is_some_and(|query| query.contains('+'));
-            let raw = canonical_request(parts, &self.signed_headers, self.payload.text(), Form::Raw);
+            let raw =
+                canonical_request(parts, &self.signed_headers, self.payload.text(), Form::Raw);
             if is_ambiguous || raw == recoded || !self.is_signed(&raw, key) {
                 return Err(self.mismatch(parts, recoded));
             }
@@ -276,7 +309,8 @@ impl PresentedV4 {
     }
 
     fn signed(&self) -> Signature {
-        let signed_ms = date::parse_iso_basic(&self.timestamp).and_then(|ms| u64::try_from(ms).ok());
+        let signed_ms =
+            date::parse_iso_basic(&self.timestamp).and_then(|ms| u64::try_from(ms).ok());
         Signature { scheme: self.scheme, signed_ms }
     }
 
@@ -296,17 +330,16 @@ impl PresentedV4 {
     fn mismatch(&self, parts: &Parts, canonical_request: Vec<u8>) -> AuthError {
         let hint = match parse::rewritten_host(&parts.headers) {
             Some((host, forwarded)) => format!(
-                "The signed header host differs from the forwarded one: '{host}' arrived, '{forwarded}' was asked for. \
-                 Let the proxy pass Host on."
+                "The signed header host differs from the forwarded one: '{host}' arrived, \
+                 '{forwarded}' was asked for. Let the proxy pass Host on."
             ),
-            None => {
-                "Check your secret access key and signing method, and that no proxy rewrites Host, path or \
-                     signed headers."
-                    .to_owned()
-            }
+            None => "Check your secret access key and signing method, and that no proxy rewrites \
+                     Host, path or signed headers."
+                .to_owned(),
         };
 
-        // The digest is that of the redacted text too. With the real one, a weak password could be guessed offline.
+        // The digest is that of the redacted text too. With the real one, a weak password could be
+        // guessed offline.
         let canonical_request = redact::canonical_request(&canonical_request);
         AuthError::SignatureDoesNotMatch(Box::new(Mismatch {
             access_key: self.access_key.clone(),
@@ -334,7 +367,8 @@ impl<'a> Credential<'a> {
         else {
             return Err(mal_formed_credential(place));
         };
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
+        let is_plain =
+            |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
         if access_key.is_empty()
             || access_key.len() > ACCESS_KEY_BYTES_MAX
             || region.len() > REGION_BYTES_MAX
@@ -344,14 +378,17 @@ impl<'a> Credential<'a> {
         }
         if day.len() != 8 || !day.bytes().all(|byte| byte.is_ascii_digit()) {
             let reason = format!(
-                "incorrect date format \"{}\". This date in the credential must be in the format \"yyyyMMdd\".",
+                "incorrect date format \"{}\". This date in the credential must be in the format \
+                 \"yyyyMMdd\".",
                 clip(day)
             );
             return Err(place.credential(reason, None));
         }
         if terminator != TERMINATOR {
-            let reason =
-                format!("incorrect terminal \"{}\". This endpoint uses \"{TERMINATOR}\".", clip(terminator));
+            let reason = format!(
+                "incorrect terminal \"{}\". This endpoint uses \"{TERMINATOR}\".",
+                clip(terminator)
+            );
             return Err(place.credential(reason, None));
         }
         if service != settings.service {
@@ -386,8 +423,8 @@ impl<'a> Credential<'a> {
 }
 
 fn mal_formed_credential(place: Place) -> AuthError {
-    let reason =
-        "the Credential is mal-formed; expecting \"<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/aws4_request\".";
+    let reason = "the Credential is mal-formed; expecting \
+                  \"<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/aws4_request\".";
     place.credential(reason.to_owned(), None)
 }
 
@@ -416,8 +453,8 @@ fn header_components(text: &str) -> Result<[&str; 3], AuthError> {
 }
 
 fn three_components() -> AuthError {
-    let reason =
-        "the authorization header requires three components: Credential, SignedHeaders, and Signature.";
+    let reason = "the authorization header requires three components: Credential, SignedHeaders, \
+                  and Signature.";
     Place::Header.malformed(reason.to_owned(), None)
 }
 
@@ -453,11 +490,12 @@ pub(crate) fn header_date(
 fn query_parameters(query: &str) -> Result<[Option<String>; 7], AuthError> {
     let mut found: [Option<String>; 7] = Default::default();
     for (name, value) in uri::pairs(query) {
-        let Some(slot) = QUERY_NAMES.iter().position(|wanted| uri::is(name, wanted)) else { continue };
+        let Some(slot) = QUERY_NAMES.iter().position(|wanted| uri::is(name, wanted)) else {
+            continue;
+        };
         if found[slot].replace(uri::decode(value)).is_some() {
-            return Err(
-                Place::Query.malformed(format!("{} may be given only once.", QUERY_NAMES[slot]), None)
-            );
+            return Err(Place::Query
+                .malformed(format!("{} may be given only once.", QUERY_NAMES[slot]), None));
         }
     }
     Ok(found)
@@ -469,13 +507,16 @@ fn check_algorithm(algorithm: &str) -> Result<(), AuthError> {
         "AWS4-ECDSA-P256-SHA256" => {
             Err(AuthError::NotImplemented { what: "AWS4-ECDSA-P256-SHA256 (SigV4A)".to_owned() })
         }
-        _ => Err(Place::Query.malformed(format!("X-Amz-Algorithm only supports \"{ALGORITHM}\""), None)),
+        _ => {
+            Err(Place::Query
+                .malformed(format!("X-Amz-Algorithm only supports \"{ALGORITHM}\""), None))
+        }
     }
 }
 
 fn parse_expires(text: &str) -> Result<u64, AuthError> {
-    const TOO_LONG: &str = "X-Amz-Expires must be less than a week (in seconds); that is, the given X-Amz-Expires \
-                            must be less than 604800 seconds";
+    const TOO_LONG: &str = "X-Amz-Expires must be less than a week (in seconds); that is, the \
+                            given X-Amz-Expires must be less than 604800 seconds";
     let digits = text.strip_prefix('-').unwrap_or(text);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(Place::Query.malformed("X-Amz-Expires should be a number".to_owned(), None));
@@ -508,10 +549,14 @@ fn check_lifetime(
     Ok(())
 }
 
-/// Returns how the body of a presigned request is protected. A signed header decides. Without one, the
-/// parameter decides, and without both the body is unprotected. An unsigned header must agree with this,
-/// because it must not change how the body is read.
-fn query_payload(parts: &Parts, signed_headers: &str, parameter: Option<&str>) -> Result<Payload, AuthError> {
+/// Returns how the body of a presigned request is protected. A signed header decides. Without one,
+/// the parameter decides, and without both the body is unprotected. An unsigned header must agree
+/// with this, because it must not change how the body is read.
+fn query_payload(
+    parts: &Parts,
+    signed_headers: &str,
+    parameter: Option<&str>,
+) -> Result<Payload, AuthError> {
     let header = parse::payload_header(&parts.headers)?;
     if signed_headers.split(';').any(|name| name == X_AMZ_CONTENT_SHA256) {
         return Ok(header.unwrap_or(Payload::Unsigned));
@@ -525,14 +570,19 @@ fn query_payload(parts: &Parts, signed_headers: &str, parameter: Option<&str>) -
     }
 }
 
-/// Returns the names in a list of signed headers, in lower case and sorted. Refuses lists that no client
-/// sends. With repeated names, a small head could make a canonical request of hundreds of megabytes.
+/// Returns the names in a list of signed headers, in lower case and sorted. Refuses lists that no
+/// client sends. With repeated names, a small head could make a canonical request of hundreds of
+/// megabytes.
 fn signed_names(signed_headers: &str, place: Place) -> Result<Vec<Cow<'_, str>>, AuthError> {
     let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':');
     let mut names = Vec::with_capacity(16);
     for name in signed_headers.split(';').take(SIGNED_HEADERS_MAX + 1) {
         let is_lower = !name.bytes().any(|byte| byte.is_ascii_uppercase());
-        names.push(if is_lower { Cow::Borrowed(name) } else { Cow::Owned(name.to_ascii_lowercase()) });
+        names.push(if is_lower {
+            Cow::Borrowed(name)
+        } else {
+            Cow::Owned(name.to_ascii_lowercase())
+        });
     }
     names.sort_unstable();
     let is_repeated = names.windows(2).any(|pair| pair[0] == pair[1]);
@@ -542,10 +592,12 @@ fn signed_names(signed_headers: &str, place: Place) -> Result<Vec<Cow<'_, str>>,
     Ok(names)
 }
 
-/// Refuses a request if `host` or an `x-amz-*` header is not signed. The header with the payload mode need
-/// not be in the list, because the mode is always signed as the last line of the canonical request.
+/// Refuses a request if `host` or an `x-amz-*` header is not signed. The header with the payload
+/// mode need not be in the list, because the mode is always signed as the last line of the
+/// canonical request.
 fn refuse_unsigned_headers(parts: &Parts, signed_names: &[Cow<'_, str>]) -> Result<(), AuthError> {
-    let is_listed = |name: &str| signed_names.binary_search_by(|listed| listed.as_ref().cmp(name)).is_ok();
+    let is_listed =
+        |name: &str| signed_names.binary_search_by(|listed| listed.as_ref().cmp(name)).is_ok();
     let is_exempt = |name: &str| PROXY_HEADERS.contains(&name) || name == X_AMZ_CONTENT_SHA256;
     let mut names: Vec<String> = Vec::new();
     if !is_listed("host") {

@@ -9,7 +9,13 @@ use auth::{Payload, Scheme};
 use bytes::Bytes;
 use support::*;
 
-fn assert_verifies(method: &str, uri: &str, headers: &[(&str, &str)], signed_headers: &str, signature: &str) {
+fn assert_verifies(
+    method: &str,
+    uri: &str,
+    headers: &[(&str, &str)],
+    signed_headers: &str,
+    signature: &str,
+) {
     let authorization = authorization(signed_headers, signature);
     let mut headers = headers.to_vec();
     headers.push(("authorization", &authorization));
@@ -28,7 +34,13 @@ fn get_object_with_range() {
         ("x-amz-date", TIMESTAMP),
     ];
     let signature = "f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41";
-    assert_verifies("GET", "/test.txt", &headers, "host;range;x-amz-content-sha256;x-amz-date", signature);
+    assert_verifies(
+        "GET",
+        "/test.txt",
+        &headers,
+        "host;range;x-amz-content-sha256;x-amz-date",
+        signature,
+    );
 }
 
 #[test]
@@ -70,10 +82,13 @@ fn presigned_get() {
                &X-Amz-Credential=AKIAIOSFODNN7EXAMPLE%2F20130524%2Fus-east-1%2Fs3%2Faws4_request\
                &X-Amz-Date=20130524T000000Z&X-Amz-Expires=86400&X-Amz-SignedHeaders=host\
                &X-Amz-Signature=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404";
-    let verified = authenticate(&parts("GET", uri, &[("host", "examplebucket.s3.amazonaws.com")])).unwrap();
+    let verified =
+        authenticate(&parts("GET", uri, &[("host", "examplebucket.s3.amazonaws.com")])).unwrap();
     assert_eq!(verified.scheme(), Scheme::QueryV4);
     assert_eq!(*verified.payload(), Payload::Unsigned);
-    assert!(authenticate(&parts("PUT", uri, &[("host", "examplebucket.s3.amazonaws.com")])).is_err());
+    assert!(
+        authenticate(&parts("PUT", uri, &[("host", "examplebucket.s3.amazonaws.com")])).is_err()
+    );
     assert!(authenticate(&parts("GET", uri, &[("host", "otherbucket.s3.amazonaws.com")])).is_err());
 }
 
@@ -128,8 +143,7 @@ fn chunked_upload() {
 
 #[test]
 fn chunked_upload_with_trailer() {
-    let signed = "content-encoding;host;x-amz-content-sha256;x-amz-date;x-amz-decoded-content-length;\
-                  x-amz-storage-class;x-amz-trailer";
+    let signed = "content-encoding;host;x-amz-content-sha256;x-amz-date;x-amz-decoded-content-length;x-amz-storage-class;x-amz-trailer";
     let authorization =
         authorization(signed, "106e2a8a18243abcf37539882f36619c00e2dfc72633413f02d3b74544bfeb8e");
     let headers = [

@@ -1,4 +1,5 @@
-//! Tests framed bodies: complete ones, cut at every byte, changed, truncated, and with every kind of mistake.
+//! Tests framed bodies: complete ones, cut at every byte, changed, truncated, and with every kind
+//! of mistake.
 
 #![allow(clippy::unwrap_used, reason = "in tests a panic is the report")]
 
@@ -22,7 +23,8 @@ fn body(mode: &str, chunks: &[Vec<u8>]) -> (Vec<u8>, ChunkDecoder) {
     let len = chunks.iter().map(|chunk| chunk.len() as u64).sum();
     let names: &[&str] = if mode == SIGNED { &[] } else { &[CRC.0] };
     let (head, seed) = chunked_head(mode, len, names);
-    let mut framer = if mode == UNSIGNED_TRAILER { Framer::unsigned() } else { Framer::signed(&seed) };
+    let mut framer =
+        if mode == UNSIGNED_TRAILER { Framer::unsigned() } else { Framer::signed(&seed) };
     for chunk in chunks {
         framer.chunk(chunk);
     }
@@ -61,7 +63,11 @@ fn every_mode_decodes_however_it_is_cut() {
             assert_eq!(trailers.len(), usize::from(mode != SIGNED));
         }
         let (_, decoder) = body(mode, &chunks);
-        assert_eq!(decode(decoder, wire.chunks(1)).unwrap().0, chunks.concat(), "{mode} byte by byte");
+        assert_eq!(
+            decode(decoder, wire.chunks(1)).unwrap().0,
+            chunks.concat(),
+            "{mode} byte by byte"
+        );
     }
 }
 
@@ -140,7 +146,11 @@ fn framing_of_every_bad_kind_is_refused() {
         ("5\r\nhello0\r\n", 5, "InvalidRequest"),
         ("0\r\n\r\n", 0, "MalformedTrailerError"),
         ("0\r\nx-amz-checksum-crc32c:AAAAAA==\r\n\r\n", 0, "MalformedTrailerError"),
-        ("0\r\nx-amz-checksum-crc32:AA\r\nx-amz-checksum-crc32:AA\r\n\r\n", 0, "MalformedTrailerError"),
+        (
+            "0\r\nx-amz-checksum-crc32:AA\r\nx-amz-checksum-crc32:AA\r\n\r\n",
+            0,
+            "MalformedTrailerError",
+        ),
         ("0\r\nx-amz-checksum-crc32:A\rA\r\n\r\n", 0, "MalformedTrailerError"),
         ("0\r\nx-amz-checksum-crc32\r\n\r\n", 0, "MalformedTrailerError"),
         ("0\r\nx-amz-trailer-signature:00\r\n\r\n", 0, "MalformedTrailerError"),
@@ -182,7 +192,10 @@ fn signed_framing_needs_its_signatures() {
         (right.replace("AAAAAA==", "BAAAAA=="), "SignatureDoesNotMatch"),
         (format!("{}\r\n\r\n\r\n", &right[..signature]), "MalformedTrailerError"),
         (right.replace("x-amz-checksum-crc32:AAAAAA==\r\n", ""), "SignatureDoesNotMatch"),
-        (right.replace("\r\n\r\n", "\r\nx-amz-checksum-crc32:AAAAAA==\r\n\r\n"), "MalformedTrailerError"),
+        (
+            right.replace("\r\n\r\n", "\r\nx-amz-checksum-crc32:AAAAAA==\r\n\r\n"),
+            "MalformedTrailerError",
+        ),
     ] {
         let (_, decoder) = body(SIGNED_TRAILER, &[]);
         assert_eq!(decode(decoder, [wire.as_bytes()]).unwrap_err().s3_code(), code, "{wire:?}");

@@ -45,11 +45,19 @@ impl Draft {
             .query
             .iter()
             .map(|(name, value)| {
-                format!("{}={}", utf8_percent_encode(name, STRICT), utf8_percent_encode(value, STRICT))
+                format!(
+                    "{}={}",
+                    utf8_percent_encode(name, STRICT),
+                    utf8_percent_encode(value, STRICT)
+                )
             })
             .collect();
         let glue = if query.is_empty() { "" } else { "?" };
-        format!("http://localhost:9000/b/{}{glue}{}", utf8_percent_encode(&self.key, PATH), query.join("&"))
+        format!(
+            "http://localhost:9000/b/{}{glue}{}",
+            utf8_percent_encode(&self.key, PATH),
+            query.join("&")
+        )
     }
 
     fn sign(&self, location: SignatureLocation) -> Parts {
@@ -88,7 +96,8 @@ impl Draft {
             .unwrap()
             .into();
         let uri = request.uri().to_string();
-        let headers = request.headers().iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap()));
+        let headers =
+            request.headers().iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap()));
         let signable = SignableRequest::new(self.method, &uri, headers, body).unwrap();
         let (instructions, _) = sign(signable, &params).unwrap().into_parts();
         instructions.apply_to_request_http1x(&mut request);
@@ -107,7 +116,14 @@ fn draft() -> impl Strategy<Value = Draft> {
         Just(DraftBody::Unsigned),
         Just(DraftBody::UnsignedTrailer),
     ];
-    (method, key, prop::collection::vec(("[a-zA-Z][a-zA-Z-]{0,8}", text), 0..5), metadata, region, body)
+    (
+        method,
+        key,
+        prop::collection::vec(("[a-zA-Z][a-zA-Z-]{0,8}", text), 0..5),
+        metadata,
+        region,
+        body,
+    )
         .prop_map(|(method, key, query, metadata, region, body)| Draft {
             method,
             key,
@@ -202,7 +218,8 @@ fn clients_may_sign_the_bytes_they_send() {
         let error = authenticate(&signed_head("GET", sent, path, "")).unwrap_err();
         assert_eq!(error.s3_code(), "SignatureDoesNotMatch", "{sent}");
     }
-    // A plus in a query is a space. A client that signs it as a plus must be refused, not misunderstood.
+    // A plus in a query is a space. A client that signs it as a plus must be refused, not
+    // misunderstood.
     for query in ["prefix=a+b", "prefix=a%2Bb"] {
         let error = authenticate(&signed_head("GET", "/b?prefix=a+b", "/b", query)).unwrap_err();
         assert_eq!(error.s3_code(), "SignatureDoesNotMatch", "{query}");

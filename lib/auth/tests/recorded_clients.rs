@@ -1,10 +1,10 @@
 //! Requests recorded from real clients are accepted, with their bodies.
 //!
-//! `recorded/heads.txt` contains requests of the aws cli, boto3, s3cmd, s5cmd, rclone, restic, minio-py,
-//! minio-js, the AWS SDK for JavaScript, obstore, opendal and pyarrow. They were made with Amazon's
-//! example credentials, for keys and prefixes full of unusual characters. Each has the time of its
-//! arrival, the request line, the headers (without those that are neither signed nor used here) and, if it
-//! is framed, the body in Base64.
+//! `recorded/heads.txt` contains requests of the aws cli, boto3, s3cmd, s5cmd, rclone, restic,
+//! minio-py, minio-js, the AWS SDK for JavaScript, obstore, opendal and pyarrow. They were made
+//! with Amazon's example credentials, for keys and prefixes full of unusual characters. Each has
+//! the time of its arrival, the request line, the headers (without those that are neither signed
+//! nor used here) and, if it is framed, the body in Base64.
 
 #![allow(clippy::unwrap_used, reason = "in tests a panic is the report")]
 
@@ -40,7 +40,8 @@ fn read(record: &'static str) -> Recorded<'static> {
             body = Some(STANDARD.decode(base64).unwrap());
         } else {
             let (name, value) = line.split_once(':').unwrap();
-            head.headers.append(http::HeaderName::try_from(name).unwrap(), value.trim().parse().unwrap());
+            head.headers
+                .append(http::HeaderName::try_from(name).unwrap(), value.trim().parse().unwrap());
         }
     }
     Recorded { client, now_ms: now_ms.parse().unwrap(), head, body }
@@ -51,7 +52,12 @@ fn what_clients_send_verifies() {
     let mut failures = Vec::new();
     for Recorded { client, now_ms, head, .. } in recorded() {
         if let Err(error) = authenticate_at(&head, now_ms, &Settings::default()) {
-            failures.push(format!("{client}: {} {}: {error} {:?}", head.method, head.uri, error.details()));
+            failures.push(format!(
+                "{client}: {} {}: {error} {:?}",
+                head.method,
+                head.uri,
+                error.details()
+            ));
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));

@@ -11,7 +11,8 @@ use support::*;
 
 const SIGNED: &str = "host;x-amz-content-sha256;x-amz-date";
 
-/// A well-formed head signed in the header, with a bad signature, and some headers replaced (or, if empty, dropped).
+/// A well-formed head signed in the header, with a bad signature, and some headers replaced (or, if
+/// empty, dropped).
 fn head_with(changes: &[(&'static str, &str)]) -> http::request::Parts {
     let authorization = authorization(SIGNED, &"0".repeat(64));
     let mut headers = vec![
@@ -110,7 +111,8 @@ fn repeated_headers_leave_open_which_counts() {
 #[test]
 fn only_a_date_header_is_enough() {
     // botocore does so where the caller sets Date: it signs the ISO form.
-    let canonical = "GET\n/b/k\n\ndate:Fri, 24 May 2013 00:00:00 GMT\nhost:h\n\ndate;host\nUNSIGNED-PAYLOAD";
+    let canonical =
+        "GET\n/b/k\n\ndate:Fri, 24 May 2013 00:00:00 GMT\nhost:h\n\ndate;host\nUNSIGNED-PAYLOAD";
     let authorization = authorization("date;host", &sign_canonical(canonical));
     let head = parts(
         "GET",
@@ -137,7 +139,8 @@ fn error_bodies_say_what_the_client_must_know() {
             ("DifferenceSeconds", "3600".to_owned()),
         ]
     );
-    let error = authenticate(&head_with(&[("x-amz-acl", "private"), ("x-amz-tagging", "a=b")])).unwrap_err();
+    let error = authenticate(&head_with(&[("x-amz-acl", "private"), ("x-amz-tagging", "a=b")]))
+        .unwrap_err();
     assert_eq!(error.details(), [("HeadersNotSigned", "x-amz-acl, x-amz-tagging".to_owned())]);
 
     let error = authenticate(&head_with(&[("x-forwarded-host", "s3.example.com")])).unwrap_err();
@@ -156,7 +159,9 @@ fn error_bodies_say_what_the_client_must_know() {
         ]
     );
     assert!(
-        details[1].1.starts_with("AWS4-HMAC-SHA256\n20130524T000000Z\n20130524/us-east-1/s3/aws4_request\n")
+        details[1].1.starts_with(
+            "AWS4-HMAC-SHA256\n20130524T000000Z\n20130524/us-east-1/s3/aws4_request\n"
+        )
     );
     assert!(details[3].1.starts_with("41 57 53 34"));
     assert!(details[4].1.starts_with("GET\n/b/k\n\nhost:h\n"));
@@ -164,15 +169,21 @@ fn error_bodies_say_what_the_client_must_know() {
 
 #[test]
 fn strict_region_names_the_right_one() {
-    let settings = Settings { region: "eu-west-1".to_owned(), strict_region: true, ..Settings::default() };
+    let settings =
+        Settings { region: "eu-west-1".to_owned(), strict_region: true, ..Settings::default() };
     let error = authenticate_at(&head_with(&[]), NOW_MS, &settings).unwrap_err();
     assert_eq!(error.s3_code(), "AuthorizationHeaderMalformed");
     assert!(error.to_string().contains("strict_region"));
     assert_eq!(error.details(), [("Region", "eu-west-1".to_owned())]);
 }
 
-/// A presigned URL with parameters replaced, or dropped if `-`; signed rightly over the default parameters only.
-fn presigned(changes: &[(&str, &str)], more: &str, headers: &[(&str, &str)]) -> http::request::Parts {
+/// A presigned URL with parameters replaced, or dropped if `-`; signed rightly over the default
+/// parameters only.
+fn presigned(
+    changes: &[(&str, &str)],
+    more: &str,
+    headers: &[(&str, &str)],
+) -> http::request::Parts {
     let mut parameters = vec![
         ("X-Amz-Algorithm", "AWS4-HMAC-SHA256".to_owned()),
         ("X-Amz-Credential", format!("{ACCESS_KEY}%2F{}", SCOPE.replace('/', "%2F"))),
@@ -187,9 +198,11 @@ fn presigned(changes: &[(&str, &str)], more: &str, headers: &[(&str, &str)]) -> 
             .for_each(|(_, old)| *old = (*value).to_owned());
     }
     parameters.retain(|(_, value)| value != "-");
-    let query: Vec<String> = parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let query: Vec<String> =
+        parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let query = query.join("&");
-    let signature = sign_canonical(&format!("GET\n/b/k\n{query}\nhost:h\n\nhost\nUNSIGNED-PAYLOAD"));
+    let signature =
+        sign_canonical(&format!("GET\n/b/k\n{query}\nhost:h\n\nhost\nUNSIGNED-PAYLOAD"));
     let mut all = vec![("host", "h")];
     all.extend_from_slice(headers);
     parts("GET", &format!("/b/k?{query}&X-Amz-Signature={signature}{more}"), &all)
@@ -238,8 +251,15 @@ fn presigned_urls_of_every_bad_kind() {
         assert_refused(&presigned(&[], "", &[(name, value)]), 403, "AccessDenied", "not signed");
     }
     // Repeats what was signed without it.
-    assert!(authenticate(&presigned(&[], "", &[("x-amz-content-sha256", "UNSIGNED-PAYLOAD")])).is_ok());
-    assert_refused(&presigned(&[], "", &[("authorization", "")]), 400, "InvalidArgument", "Only one");
+    assert!(
+        authenticate(&presigned(&[], "", &[("x-amz-content-sha256", "UNSIGNED-PAYLOAD")])).is_ok()
+    );
+    assert_refused(
+        &presigned(&[], "", &[("authorization", "")]),
+        400,
+        "InvalidArgument",
+        "Only one",
+    );
     let misnamed = parts("GET", "/b/k?x-amz-signature=00&x-amz-credential=a", &[("host", "h")]);
     assert_refused(&misnamed, 400, malformed, "requires");
 }
@@ -267,13 +287,17 @@ fn anonymous_requests_are_told_apart_from_unbuilt_ways() {
     let anonymous = |method: &str, uri: &str, headers: &[(&str, &str)]| {
         parse(&parts(method, uri, headers), NOW_MS, &Settings::default())
     };
-    assert!(matches!(anonymous("GET", "/b/k?prefix=a", &[]), Ok(Presented::Anonymous(Payload::Unsigned))));
+    assert!(matches!(
+        anonymous("GET", "/b/k?prefix=a", &[]),
+        Ok(Presented::Anonymous(Payload::Unsigned))
+    ));
     assert!(matches!(
         anonymous("PUT", "/b/k", &[("x-amz-content-sha256", "STREAMING-UNSIGNED-PAYLOAD-TRAILER")]),
         Ok(Presented::Anonymous(Payload::StreamingUnsignedTrailer))
     ));
-    let error = anonymous("PUT", "/b/k", &[("x-amz-content-sha256", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD")])
-        .unwrap_err();
+    let error =
+        anonymous("PUT", "/b/k", &[("x-amz-content-sha256", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD")])
+            .unwrap_err();
     assert_eq!(error, AuthError::StreamingUnsignedRequest);
     let error = anonymous("GET", "/b", &[("x-amz-security-token", "t")]).unwrap_err();
     assert_eq!(error.s3_code(), "NotImplemented");
@@ -287,7 +311,10 @@ fn a_decoy_key_verifies_nothing() {
     let Presented::V4(presented) = parse(&head, NOW_MS, &Settings::default()).unwrap() else {
         panic!("a header signature")
     };
-    assert_eq!(presented.verify(&head, &SigningKey::decoy()).unwrap_err().s3_code(), "SignatureDoesNotMatch");
+    assert_eq!(
+        presented.verify(&head, &SigningKey::decoy()).unwrap_err().s3_code(),
+        "SignatureDoesNotMatch"
+    );
 }
 
 proptest! {
@@ -300,7 +327,8 @@ proptest! {
         scheme in prop::sample::select(vec!["AWS4-HMAC-SHA256 ", "AWS ", ""]),
         rest in prop_oneof![
             "[ -~]{0,80}".boxed(),
-            "Credential=[A-Z/0-9]{0,20}/20130524/[a-z]{0,4}/s3/aws4_request, SignedHeaders=[a-z;-]{0,20},Signature=[0-9a-f]{0,70}".boxed(),
+            "Credential=[A-Z/0-9]{0,20}/20130524/[a-z]{0,4}/s3/aws4_request, \
+             SignedHeaders=[a-z;-]{0,20},Signature=[0-9a-f]{0,70}".boxed(),
         ],
         values in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 4),
         query_credentials in any::<bool>(),

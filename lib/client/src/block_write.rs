@@ -10,16 +10,17 @@
 //!                     `-----error, or no progress-------------------> Failed
 //! ```
 //!
-//! All replicas get the runs at the same speed: the slowest one holds the writer back, and none gets ahead by
-//! more than its window. A replica that has work but makes no progress for `REPLICA_PATIENCE` is pinged. If
-//! it answers, its disk is slow. Excluding it at once would cost redundancy, so it gets `LIVING_PATIENCE`.
-//! After that, or if it does not answer, it has failed, *provided that* enough other replicas make progress.
-//! If not, the writer waits for it much longer, since giving up would help nobody. Progress means that the
-//! replica takes a run or, after the last run, acknowledges the block.
+//! All replicas get the runs at the same speed: the slowest one holds the writer back, and none
+//! gets ahead by more than its window. A replica that has work but makes no progress for
+//! `REPLICA_PATIENCE` is pinged. If it answers, its disk is slow. Excluding it at once would cost
+//! redundancy, so it gets `LIVING_PATIENCE`. After that, or if it does not answer, it has failed,
+//! *provided that* enough other replicas make progress. If not, the writer waits for it much
+//! longer, since giving up would help nobody. Progress means that the replica takes a run or, after
+//! the last run, acknowledges the block.
 //!
 //! Invariants:
-//! * `Acknowledged` means that the block is durable on the datanode, with the length and digest computed
-//!   here.
+//! * `Acknowledged` means that the block is durable on the datanode, with the length and digest
+//!   computed here.
 //! * A replica that was given up never counts again, whatever it answers later.
 //! * A write that is stopped half way ends with an error on the datanode, never as a shorter block.
 //! * At most `RUNS_IN_FLIGHT_MAX` runs wait for each replica.
@@ -56,33 +57,38 @@ use crate::service::{ChunkStream, DatanodeService, Datanodes};
 pub(crate) const RUNS_IN_FLIGHT_MAX: usize = 2;
 /// A replica that makes no progress for this long is pinged.
 pub(crate) const REPLICA_PATIENCE: Duration = Duration::from_millis(700);
-/// How long the answer to a ping may take. By design, a replica that gives no sign of life for a second has
-/// failed for this gateway.
+/// How long the answer to a ping may take. By design, a replica that gives no sign of life for a
+/// second has failed for this gateway.
 const PING_PATIENCE: Duration = Duration::from_millis(300);
-/// How long to wait for a replica that answers pings, if the block can do without it. A disk that is busy for
-/// a moment should not cost redundancy. But a sick disk should not cost every client three seconds either.
+/// How long to wait for a replica that answers pings, if the block can do without it. A disk that
+/// is busy for a moment should not cost redundancy. But a sick disk should not cost every client
+/// three seconds either.
 const LIVING_PATIENCE: Duration = Duration::from_secs(2);
-/// How long to wait for a replica that the block cannot do without. That is better than an error if a disk
-/// stalls for seconds, but it must end before the client's own timeout, which is usually a minute.
+/// How long to wait for a replica that the block cannot do without. That is better than an error if
+/// a disk stalls for seconds, but it must end before the client's own timeout, which is usually a
+/// minute.
 pub(crate) const LAST_PATIENCE: Duration = Duration::from_secs(10);
-/// If a datanode has waited this long for the next run when its write breaks off, the wait was the reason.
-/// Datanodes wait a little longer, but the last run took some time to arrive.
+/// If a datanode has waited this long for the next run when its write breaks off, the wait was the
+/// reason. Datanodes wait a little longer, but the last run took some time to arrive.
 const STARVED: Duration = BODY_IDLE_DEADLINE.saturating_sub(Duration::from_secs(10));
-/// If a timer fires this late, this process itself was stopped. That says nothing about the datanodes.
+/// If a timer fires this late, this process itself was stopped. That says nothing about the
+/// datanodes.
 pub(crate) const STANDSTILL: Duration = Duration::from_millis(250);
-/// Minimum number of replicas that a block with replication THREE must keep when others are excluded.
+/// Minimum number of replicas that a block with replication THREE must keep when others are
+/// excluded.
 pub(crate) const THREE_MIN: usize = 2;
 
 /// The outcome of a step in writing a block.
 #[derive(Debug)]
 pub(crate) enum Verdict {
-    /// Every remaining replica has been given the runs, or has acknowledged the block. Some may have failed.
+    /// Every remaining replica has been given the runs, or has acknowledged the block. Some may
+    /// have failed.
     Reached,
-    /// A datanode refused the block, so it cannot be written there. Or the body came too slowly (status
-    /// `TooSlow`).
+    /// A datanode refused the block, so it cannot be written there. Or the body came too slowly
+    /// (status `TooSlow`).
     Refused(Failure),
-    /// These datanodes make no progress, and too few others do. Reported once; after that the writer just
-    /// waits.
+    /// These datanodes make no progress, and too few others do. Reported once; after that the
+    /// writer just waits.
     Stuck(BTreeSet<DatanodeId>),
     /// Too few replicas are left.
     Lost(Failure),
@@ -132,7 +138,8 @@ impl Replica {
         self.is_writing() && (self.feed.is_none() || self.pace.is_busy())
     }
 
-    /// Whether the replica is busy and has given no sign of life for so long that it must be pinged.
+    /// Whether the replica is busy and has given no sign of life for so long that it must be
+    /// pinged.
     fn is_silent(&self, now: Instant) -> bool {
         self.is_busy() && self.pace.last_sign() + REPLICA_PATIENCE <= now
     }
@@ -154,15 +161,18 @@ impl BlockWrite {
         capacity: u64,
         is_exact: bool,
     ) -> Self {
-        let request = WriteBlock { block: lent.block, token: lent.token.clone(), length: capacity, is_exact };
+        let request =
+            WriteBlock { block: lent.block, token: lent.token.clone(), length: capacity, is_exact };
         Self::begin(datanodes, failed, lent, |datanode, pace| {
             let (sender, receiver) = mpsc::channel(RUNS_IN_FLIGHT_MAX);
             let ended = pace.clone();
             let (request, body) = (request.clone(), body_of(receiver, pace));
-            // This needs its own task, so that the next run can be hashed while the datanode checks this one.
+            // This needs its own task, so that the next run can be hashed while the datanode checks
+            // this one.
             let task = platform::task::spawn(async move {
                 let outcome = datanode.write_block(request, body).await;
-                // Record the time now, because nobody may look at the outcome before the body continues.
+                // Record the time now, because nobody may look at the outcome before the body
+                // continues.
                 ended.ended();
                 outcome
             });
@@ -178,7 +188,8 @@ impl BlockWrite {
         run: &ChunkRun,
     ) -> Self {
         let length = run.data.len() as u64;
-        let request = WriteBlock { block: lent.block, token: lent.token.clone(), length, is_exact: true };
+        let request =
+            WriteBlock { block: lent.block, token: lent.token.clone(), length, is_exact: true };
         Self::begin(datanodes, failed, lent, |datanode, _| {
             let (request, run) = (request.clone(), run.clone());
             (None, Box::pin(async move { datanode.write_small_block(request, run).await }))
@@ -241,8 +252,10 @@ impl BlockWrite {
             if let Some(verdict) = self.verdict() {
                 return verdict;
             }
-            let behind =
-                self.replicas.iter_mut().find(|replica| replica.is_writing() && replica.fed < wanted);
+            let behind = self
+                .replicas
+                .iter_mut()
+                .find(|replica| replica.is_writing() && replica.fed < wanted);
             let Some(replica) = behind else { break };
             let Some(feed) = &replica.feed else {
                 // The replica takes no more runs, so its outcome will come soon.
@@ -272,7 +285,8 @@ impl BlockWrite {
         Verdict::Reached
     }
 
-    /// Ends the block after its last run and waits for the acknowledgements. After `Stuck`, call this again.
+    /// Ends the block after its last run and waits for the acknowledgements. After `Stuck`, call
+    /// this again.
     pub(crate) async fn close(&mut self, length: u64, digest: BlockDigest) -> Verdict {
         if self.expected.is_none() {
             self.expected = Some(BlockReceipt { length, digest });
@@ -304,7 +318,11 @@ impl BlockWrite {
         if let Some(failure) = refusal {
             return Some(Verdict::Refused(failure));
         }
-        let left = self.replicas.iter().filter(|replica| !matches!(replica.state, State::Failed(_))).count();
+        let left = self
+            .replicas
+            .iter()
+            .filter(|replica| !matches!(replica.state, State::Failed(_)))
+            .count();
         if left >= self.needed {
             return None;
         }
@@ -339,8 +357,8 @@ impl BlockWrite {
         let patience = |replica: &Replica| {
             let pace = &replica.pace;
             let soon = (pace.last_sign() + REPLICA_PATIENCE).min(pace.last() + LIVING_PATIENCE);
-            // A replica that is already late is checked often. Once others make progress, the block can do
-            // without it.
+            // A replica that is already late is checked often. Once others make progress, the block
+            // can do without it.
             if soon > now { soon } else { now + REPLICA_PATIENCE / 4 }
         };
         let busy = self.replicas.iter().filter(|replica| replica.is_busy());
@@ -360,16 +378,19 @@ impl BlockWrite {
         tokio::task::yield_now().await;
         poll_fn(|context| Poll::Ready(self.poll_writes(context))).await;
         let now = Instant::now();
-        let is_over =
-            |replica: &Replica, patience| replica.is_busy() && replica.pace.last() + patience <= now;
-        let stands_still = |replica: &Replica| replica.is_silent(now) || is_over(replica, LIVING_PATIENCE);
+        let is_over = |replica: &Replica, patience| {
+            replica.is_busy() && replica.pace.last() + patience <= now
+        };
+        let stands_still =
+            |replica: &Replica| replica.is_silent(now) || is_over(replica, LIVING_PATIENCE);
         let still: BTreeSet<DatanodeId> = self
             .replicas
             .iter()
             .filter(|replica| stands_still(replica))
             .map(|replica| replica.datanode)
             .collect();
-        let refused = self.replicas.iter().any(|replica| matches!(replica.state, State::Refused(_)));
+        let refused =
+            self.replicas.iter().any(|replica| matches!(replica.state, State::Refused(_)));
         if still.is_empty() || refused {
             return None;
         }
@@ -378,9 +399,13 @@ impl BlockWrite {
         });
         let can_do_without = others.count() >= self.needed;
         for replica in &mut self.replicas {
-            if is_over(replica, LAST_PATIENCE) || (can_do_without && still.contains(&replica.datanode)) {
-                let failure =
-                    Failure::new(Status::Retry, format!("datanode {} makes no progress", replica.datanode));
+            if is_over(replica, LAST_PATIENCE)
+                || (can_do_without && still.contains(&replica.datanode))
+            {
+                let failure = Failure::new(
+                    Status::Retry,
+                    format!("datanode {} makes no progress", replica.datanode),
+                );
                 fail(replica, &self.failed, failure);
             }
         }
@@ -424,8 +449,10 @@ impl BlockWrite {
                     self.failed.clear(replica.datanode);
                 }
                 Ok(_) => {
-                    let failure =
-                        Failure::new(Status::Corrupt, "a datanode stored other bytes than were sent");
+                    let failure = Failure::new(
+                        Status::Corrupt,
+                        "a datanode stored other bytes than were sent",
+                    );
                     fail(replica, &self.failed, failure);
                 }
                 Err(failure) if is_refusal(&failure) => {
@@ -437,7 +464,10 @@ impl BlockWrite {
                 }
                 Err(failure) if replica.pace.was_starved() => {
                     tracing::debug!(datanode = %replica.datanode, %failure, "a body came too slowly");
-                    replica.end(State::Refused(Failure::new(Status::TooSlow, "the body came too slowly")));
+                    replica.end(State::Refused(Failure::new(
+                        Status::TooSlow,
+                        "the body came too slowly",
+                    )));
                 }
                 Err(failure) => fail(replica, &self.failed, failure),
             }
@@ -453,9 +483,9 @@ fn fail(replica: &mut Replica, failed: &FailedNodes, failure: Failure) {
     replica.end(State::Failed(failure));
 }
 
-/// Whether the datanode works and just does not take this block. The container may be closing or full, its
-/// generation or the token may be out of date, or the datanode may have just started. `degrade` must never
-/// exclude such a replica, because it may hold every block of the container.
+/// Whether the datanode works and just does not take this block. The container may be closing or
+/// full, its generation or the token may be out of date, or the datanode may have just started.
+/// `degrade` must never exclude such a replica, because it may hold every block of the container.
 fn is_refusal(failure: &Failure) -> bool {
     if wire::planted::degrade_by_refusal() {
         return false;
@@ -521,8 +551,8 @@ impl Pace {
         state.last = Instant::now();
     }
 
-    /// Records that all runs were given. If they were fed one by one (`is_fed`) and the replica has taken
-    /// them all, its time to acknowledge the block begins now.
+    /// Records that all runs were given. If they were fed one by one (`is_fed`) and the replica has
+    /// taken them all, its time to acknowledge the block begins now.
     fn close(&self, is_fed: bool) {
         let mut state = self.0.lock();
         if state.waiting == 0 && is_fed {
@@ -535,7 +565,8 @@ impl Pace {
         self.0.lock().ended = Some(Instant::now());
     }
 
-    /// Whether the write ended after the datanode had taken all runs and then waited a long time for more.
+    /// Whether the write ended after the datanode had taken all runs and then waited a long time
+    /// for more.
     fn was_starved(&self) -> bool {
         let state = self.0.lock();
         let waited = state.ended.map(|ended| ended.saturating_duration_since(state.last));
@@ -551,8 +582,8 @@ impl Pace {
     }
 }
 
-/// The body that a datanode reads. It ends properly if the block was closed, and with an error if it was
-/// given up.
+/// The body that a datanode reads. It ends properly if the block was closed, and with an error if
+/// it was given up.
 fn body_of(receiver: mpsc::Receiver<ChunkRun>, pace: Arc<Pace>) -> ChunkStream {
     Box::pin(stream::try_unfold((receiver, pace), |(mut receiver, pace)| async move {
         match receiver.recv().await {

@@ -1,5 +1,5 @@
-//! Excludes datanodes that did not acknowledge a block from its container. OM is asked once for all writers
-//! of this gateway.
+//! Excludes datanodes that did not acknowledge a block from its container. OM is asked once for all
+//! writers of this gateway.
 //!
 //! ```text
 //!   writers with blocks in container 7, acknowledged by {a, b}, not by c
@@ -7,8 +7,9 @@
 //!      `--- Accepted: only a and b can be VALID now; a writer whose block is on both may commit it
 //! ```
 //!
-//! Later copies are made only from VALID replicas that are sealed, so they hold every block that those hold.
-//! That is why a later writer whose block is on all datanodes of an accepted set need not ask again.
+//! Later copies are made only from VALID replicas that are sealed, so they hold every block that
+//! those hold. That is why a later writer whose block is on all datanodes of an accepted set need
+//! not ask again.
 //!
 //! Invariant: `Accepted` is returned only if SCM accepted the same set or a subset of it.
 //!
@@ -28,9 +29,11 @@ use crate::error::failure_of;
 use crate::metrics;
 use crate::session::Session;
 
-/// Maximum number of remembered containers. They take no more blocks, so the oldest have no writers left.
+/// Maximum number of remembered containers. They take no more blocks, so the oldest have no writers
+/// left.
 const CONTAINERS_MAX: usize = 256;
-/// How long OM and SCM may take to answer, including an election. After that the block cannot be committed.
+/// How long OM and SCM may take to answer, including an election. After that the block cannot be
+/// committed.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
 /// The `degrade` calls of a gateway and their answers.

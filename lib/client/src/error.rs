@@ -1,13 +1,13 @@
-//! Converts errors of OM to `Failure`, the error type of everything below S3. Its status tells callers what
-//! to do.
+//! Converts errors of OM to `Failure`, the error type of everything below S3. Its status tells
+//! callers what to do.
 
 use wire::om::Rejection;
 use wire::status::{Failure, Status};
 
 use crate::service::CallError;
 
-/// Converts the error of a call that OM has no reason to reject. If the session has ended, the caller may
-/// start again.
+/// Converts the error of a call that OM has no reason to reject. If the session has ended, the
+/// caller may start again.
 pub(crate) fn failure_of(error: CallError) -> Failure {
     match error {
         CallError::Failed(failure) => failure,

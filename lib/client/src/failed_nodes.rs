@@ -1,10 +1,10 @@
 //! Remembers the datanodes that failed recently, so that this gateway avoids them for a while.
 //!
-//! This is only a hint. It chooses among replicas and loans that are all allowed. A success clears it, and so
-//! does time.
+//! This is only a hint. It chooses among replicas and loans that are all allowed. A success clears
+//! it, and so does time.
 //!
-//! Not here: what counts as a failure (see `block_write`, `key_reader`), which datanodes are dead (SCM
-//! decides by heartbeats).
+//! Not here: what counts as a failure (see `block_write`, `key_reader`), which datanodes are dead
+//! (SCM decides by heartbeats).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

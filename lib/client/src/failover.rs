@@ -1,5 +1,5 @@
-//! Calls OM and SCM, which are groups of peers with one leader each. Finds the leader and follows it when it
-//! changes. Calls are repeated here and nowhere else.
+//! Calls OM and SCM, which are groups of peers with one leader each. Finds the leader and follows
+//! it when it changes. Calls are repeated here and nowhere else.
 //!
 //! ```text
 //!   call --> the peer that led last -- answer --------------------------------> caller
@@ -9,16 +9,18 @@
 //!            all asked: a short pause, then another round, for up to 15 s
 //! ```
 //!
-//! A silent peer is not given up; others are asked as well. A leader behind a stalled disk can then still
-//! answer, and one that was killed or cut off costs only the 500 ms. During an election, peers are asked
-//! again at short intervals, so a new leader is found at most 250 ms after it is ready.
+//! A silent peer is not given up; others are asked as well. A leader behind a stalled disk can then
+//! still answer, and one that was killed or cut off costs only the 500 ms. During an election,
+//! peers are asked again at short intervals, so a new leader is found at most 250 ms after it is
+//! ready.
 //!
 //! Invariants:
-//! * A call that may have taken effect is repeated only if its declaration says that this is safe, and only
-//!   with the same numbers. The outcome of other calls is `Unknown`.
-//! * A peer has at most one direct try of a call at a time, and one that it passes on to the leader.
-//! * An answer that proves nothing about an earlier try (`SessionEnded`, `Forgotten`, any failure) becomes
-//!   `Unknown` if that try may have taken effect.
+//! * A call that may have taken effect is repeated only if its declaration says that this is safe,
+//!   and only with the same numbers. The outcome of other calls is `Unknown`.
+//! * A peer has at most one direct try of a call at a time, and one that it passes on to the
+//!   leader.
+//! * An answer that proves nothing about an earlier try (`SessionEnded`, `Forgotten`, any failure)
+//!   becomes `Unknown` if that try may have taken effect.
 //!
 //! Not here: connections (see `http`), sessions and their numbers (see `session`).
 
@@ -39,32 +41,32 @@ use wire::status::{Failure, Status};
 
 use crate::service::{CallError, OmService, ScmService};
 
-/// If a peer has not answered after this long, the next one is asked too. A commit takes a few milliseconds,
-/// and a request may lose one of the three seconds it has.
+/// If a peer has not answered after this long, the next one is asked too. A commit takes a few
+/// milliseconds, and a request may lose one of the three seconds it has.
 pub const TRY_PATIENCE: Duration = Duration::from_millis(500);
-/// If a try is not answered after this long, it is given up, so that the same peer can be asked over another
-/// connection. A stalled disk usually takes less time.
+/// If a try is not answered after this long, it is given up, so that the same peer can be asked
+/// over another connection. A stalled disk usually takes less time.
 pub const TRY_DEADLINE: Duration = Duration::from_secs(10);
-/// No further try is made after this long, and the call ends with the last failure. Elections take one to two
-/// seconds.
+/// No further try is made after this long, and the call ends with the last failure. Elections take
+/// one to two seconds.
 pub const CALL_DEADLINE: Duration = Duration::from_secs(15);
 /// The pause after the first round. It doubles with every round, up to `PAUSE_LONGEST`.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
-/// The longest pause between rounds. Each pause is shortened at random by up to half, so that callers do not
-/// ask in step.
+/// The longest pause between rounds. Each pause is shortened at random by up to half, so that
+/// callers do not ask in step.
 const PAUSE_LONGEST: Duration = Duration::from_millis(250);
 /// For this long, a peer that was silent is asked after the others.
 const SILENT_FOR: Duration = Duration::from_secs(2);
 /// Maximum number of known peers. Without it, redirect hints could grow the list forever.
 const PEERS_MAX: usize = 16;
-/// For this long after a peer was named a member, it is not dropped for another one. Members are named every
-/// ten seconds.
+/// For this long after a peer was named a member, it is not dropped for another one. Members are
+/// named every ten seconds.
 const NAMED_FOR: Duration = Duration::from_secs(60);
 
 /// The one call that every replica answers itself.
 const ANSWERED_BY_ALL: &str = "GetGroup";
-/// How long the leader must be reachable only through another peer before that is logged. While a cluster
-/// starts, the leader may not listen yet, although the network is fine.
+/// How long the leader must be reachable only through another peer before that is logged. While a
+/// cluster starts, the leader may not listen yet, although the network is fine.
 const CUT_OFF_PATIENCE: Duration = Duration::from_secs(10);
 /// How often this is logged again while it lasts.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
@@ -100,12 +102,14 @@ impl OmClient {
         Arc::new(Self { peers: Peers::new(peers, Some(connect)) })
     }
 
-    /// Creates a client of the only peer there is. It repeats calls while that peer is starting or busy.
+    /// Creates a client of the only peer there is. It repeats calls while that peer is starting or
+    /// busy.
     pub fn sole(om: Arc<dyn OmService>) -> Arc<Self> {
         Arc::new(Self { peers: Peers::sole(om) })
     }
 
-    /// Adds a member that joined after the configuration was written. Has no effect without a connector.
+    /// Adds a member that joined after the configuration was written. Has no effect without a
+    /// connector.
     pub fn learn(&self, address: &HostPort) {
         self.peers.learn(address);
     }
@@ -142,12 +146,14 @@ impl ScmClient {
         Arc::new(Self { peers: Peers::new(peers, Some(connect)) })
     }
 
-    /// Creates a client of the only peer there is. It repeats calls while that peer is starting or busy.
+    /// Creates a client of the only peer there is. It repeats calls while that peer is starting or
+    /// busy.
     pub fn sole(scm: Arc<dyn ScmService>) -> Arc<Self> {
         Arc::new(Self { peers: Peers::sole(scm) })
     }
 
-    /// Adds a member that joined after the configuration was written. Has no effect without a connector.
+    /// Adds a member that joined after the configuration was written. Has no effect without a
+    /// connector.
     pub fn learn(&self, address: &HostPort) {
         self.peers.learn(address);
     }
@@ -178,8 +184,8 @@ struct Peers<S: ?Sized> {
 }
 
 struct Known<S: ?Sized> {
-    /// The peers by place, the number by which a try refers to its peer. The place of a dropped peer is not
-    /// used again.
+    /// The peers by place, the number by which a try refers to its peer. The place of a dropped
+    /// peer is not used again.
     peers: BTreeMap<usize, Peer<S>>,
     next: usize,
     /// The peer that led last, or through which the leader answered. It is asked first.
@@ -214,34 +220,46 @@ impl<S: ?Sized> Known<S> {
         known
     }
 
-    fn add(&mut self, address: Option<HostPort>, service: Arc<S>, named_at: Option<Instant>) -> usize {
+    fn add(
+        &mut self,
+        address: Option<HostPort>,
+        service: Arc<S>,
+        named_at: Option<Instant>,
+    ) -> usize {
         let place = self.next;
         self.next += 1;
-        self.peers
-            .insert(place, Peer { address, service, silent_until: None, failing_since: None, named_at });
+        self.peers.insert(
+            place,
+            Peer { address, service, silent_until: None, failing_since: None, named_at },
+        );
         place
     }
 
     /// Returns the peer at an address, and records that it was just named a member.
     fn find_named(&mut self, address: &HostPort) -> Option<usize> {
-        let (place, peer) = self.peers.iter_mut().find(|(_, peer)| peer.address.as_ref() == Some(address))?;
+        let (place, peer) =
+            self.peers.iter_mut().find(|(_, peer)| peer.address.as_ref() == Some(address))?;
         peer.named_at = Some(Instant::now());
         Some(*place)
     }
 
-    /// Returns whether there is room for another peer. If the list is full, drops a peer that was not named a
-    /// member lately: the one that has failed longest or, if none has failed, the one that was named longest
-    /// ago.
+    /// Returns whether there is room for another peer. If the list is full, drops a peer that was
+    /// not named a member lately: the one that has failed longest or, if none has failed, the one
+    /// that was named longest ago.
     fn make_room(&mut self) -> bool {
         if self.peers.len() < PEERS_MAX {
             return true;
         }
         let now = Instant::now();
-        let is_named = |peer: &Peer<S>| peer.named_at.is_some_and(|at| now.duration_since(at) < NAMED_FOR);
+        let is_named =
+            |peer: &Peer<S>| peer.named_at.is_some_and(|at| now.duration_since(at) < NAMED_FOR);
         let leader = self.leader;
-        let unnamed = self.peers.iter().filter(|(place, peer)| leader != Some(**place) && !is_named(peer));
-        let order = |peer: &Peer<S>| (peer.failing_since.is_none(), peer.failing_since, peer.named_at);
-        let Some(place) = unnamed.min_by_key(|(_, peer)| order(peer)).map(|(place, _)| *place) else {
+        let unnamed =
+            self.peers.iter().filter(|(place, peer)| leader != Some(**place) && !is_named(peer));
+        let order =
+            |peer: &Peer<S>| (peer.failing_since.is_none(), peer.failing_since, peer.named_at);
+        let Some(place) = unnamed.min_by_key(|(_, peer)| order(peer)).map(|(place, _)| *place)
+        else {
             return false;
         };
         if let Some(Peer { address: Some(address), .. }) = self.peers.remove(&place) {
@@ -250,10 +268,12 @@ impl<S: ?Sized> Known<S> {
         true
     }
 
-    /// Records that the leader answered only through the peer at `through`, and logs it if that has lasted.
+    /// Records that the leader answered only through the peer at `through`, and logs it if that has
+    /// lasted.
     fn note_cut_off(&mut self, through: Option<&HostPort>) {
         let now = Instant::now();
-        let cut_off = self.cut_off.get_or_insert(CutOff { since: now, warn_at: now + CUT_OFF_PATIENCE });
+        let cut_off =
+            self.cut_off.get_or_insert(CutOff { since: now, warn_at: now + CUT_OFF_PATIENCE });
         if now < cut_off.warn_at {
             return;
         }
@@ -282,17 +302,20 @@ impl<S: ?Sized + Send + Sync> Peers<S> {
         Self { known: Mutex::new(Known::new([(None, service)])), connect: None }
     }
 
-    /// Returns the order in which to ask: the peer that led last, then the others. Silent peers come last.
+    /// Returns the order in which to ask: the peer that led last, then the others. Silent peers
+    /// come last.
     fn order(&self) -> VecDeque<Route> {
         let known = self.known.lock();
         let now = Instant::now();
-        let is_silent = |place: &usize| known.peers[place].silent_until.is_some_and(|until| until > now);
+        let is_silent =
+            |place: &usize| known.peers[place].silent_until.is_some_and(|until| until > now);
         let mut places: Vec<usize> = known.peers.keys().copied().collect();
         places.sort_by_key(|place| (is_silent(place), known.leader != Some(*place)));
         places.into_iter().map(|place| (place, Way::Direct)).collect()
     }
 
-    /// Returns None if the peer was dropped meanwhile, or if there is no connector for passing calls on.
+    /// Returns None if the peer was dropped meanwhile, or if there is no connector for passing
+    /// calls on.
     fn service(&self, (place, way): Route) -> Option<Arc<S>> {
         let known = self.known.lock();
         let peer = known.peers.get(&place)?;
@@ -319,20 +342,23 @@ impl<S: ?Sized + Send + Sync> Peers<S> {
         known.note_alive(place);
     }
 
-    /// Returns how to reach the peer `named`, which `place` says is the leader. If `named` has just failed to
-    /// answer, the call goes through `place`, because probably only the network between here and `named` is
-    /// cut.
+    /// Returns how to reach the peer `named`, which `place` says is the leader. If `named` has just
+    /// failed to answer, the call goes through `place`, because probably only the network between
+    /// here and `named` is cut.
     fn route_to(&self, named: usize, place: usize, is_asked: bool) -> Route {
         let known = self.known.lock();
-        let is_silent = |peer: &Peer<S>| peer.silent_until.is_some_and(|until| until > Instant::now());
-        let is_cut_off = |peer: &Peer<S>| peer.failing_since.is_some() && (is_asked || is_silent(peer));
+        let is_silent =
+            |peer: &Peer<S>| peer.silent_until.is_some_and(|until| until > Instant::now());
+        let is_cut_off =
+            |peer: &Peer<S>| peer.failing_since.is_some() && (is_asked || is_silent(peer));
         match known.peers.get(&named).is_some_and(is_cut_off) && self.connect.is_some() {
             true => (place, Way::Through),
             false => (named, Way::Direct),
         }
     }
 
-    /// Records that `place` does not lead. Returns the place of the peer that it named as leader, if any.
+    /// Records that `place` does not lead. Returns the place of the peer that it named as leader,
+    /// if any.
     fn note_follower(&self, place: usize, hint: Option<&HostPort>) -> Option<usize> {
         let mut known = self.known.lock();
         known.note_alive(place);
@@ -351,7 +377,8 @@ impl<S: ?Sized + Send + Sync> Peers<S> {
         Some(known.add(Some(hint.clone()), connect(hint, Way::Direct), Some(Instant::now())))
     }
 
-    /// Adds a member of the group if it is not known yet. It may lead when all known peers are gone.
+    /// Adds a member of the group if it is not known yet. It may lead when all known peers are
+    /// gone.
     fn learn(&self, address: &HostPort) {
         let mut known = self.known.lock();
         let Some(connect) = self.connect.as_ref() else { return };
@@ -405,7 +432,9 @@ impl<S: ?Sized + Send + Sync> Peers<S> {
                         let is_patient = !is_repeatable || self.count() == 1;
                         tries.push(async move { (route, within(work, is_patient).await) });
                     }
-                    None if call.is_hopeless && tries.is_empty() => return Err(call.last_word(name)),
+                    None if call.is_hopeless && tries.is_empty() => {
+                        return Err(call.last_word(name));
+                    }
                     None => call.end_round(self.order()),
                 }
             }
@@ -416,7 +445,8 @@ impl<S: ?Sized + Send + Sync> Peers<S> {
                     call.in_flight.remove(&(place, way));
                     match outcome {
                         Ok(reply) => {
-                            // A follower answers this call itself, so the answer does not show who leads.
+                            // A follower answers this call itself, so the answer does not show who
+                            // leads.
                             if name != ANSWERED_BY_ALL {
                                 self.note_leader((place, way));
                             }
@@ -511,8 +541,8 @@ impl Call {
         self.pause = (self.pause * 2).min(PAUSE_LONGEST);
     }
 
-    /// Tries this route next, unless it was already tried in this round. Hints may be wrong or lead in a
-    /// circle.
+    /// Tries this route next, unless it was already tried in this round. Hints may be wrong or lead
+    /// in a circle.
     fn follow(&mut self, named: Option<Route>) {
         let Some(named) = named.filter(|named| !self.asked.contains(named)) else { return };
         self.queue.retain(|route| *route != named);
@@ -549,7 +579,8 @@ impl Call {
     fn rejected(&self, rejection: Rejection) -> CallError {
         let proves_nothing = matches!(rejection, Rejection::SessionEnded | Rejection::Forgotten);
         if proves_nothing && self.is_unsure() {
-            let message = format!("{rejection}, and an earlier try of the command may have had its effect");
+            let message =
+                format!("{rejection}, and an earlier try of the command may have had its effect");
             return Failure::new(Status::Unknown, message).into();
         }
         rejection.into()

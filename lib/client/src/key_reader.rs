@@ -1,5 +1,5 @@
-//! Reads a byte range of a key, one block after the other. If a replica fails, even in the middle of a block,
-//! another one continues.
+//! Reads a byte range of a key, one block after the other. If a replica fails, even in the middle
+//! of a block, another one continues.
 //!
 //! ```text
 //!   order of a block's replicas: the one in this process, the one that served this stream last, the others
@@ -9,21 +9,23 @@
 //!     `- none left --> the stream ends with an error
 //! ```
 //!
-//! An error item means that the rest cannot be read. The gateway then breaks the connection, because a
-//! truncated body must never end cleanly. If replicas failed for different reasons, the error is the one that
-//! gives most hope: a datanode that is away may come back, but a damaged block may not recover.
+//! An error item means that the rest cannot be read. The gateway then breaks the connection,
+//! because a truncated body must never end cleanly. If replicas failed for different reasons, the
+//! error is the one that gives most hope: a datanode that is away may come back, but a damaged
+//! block may not recover.
 //!
-//! Memory: a datanode reads ahead, so a stream holds [`READ_AHEAD_BYTES`], which the caller takes out of its
-//! memory budget. A [`KeyCursor`] can read in pieces instead, and can give up all it holds while its client is slow.
+//! Memory: a datanode reads ahead, so a stream holds [`READ_AHEAD_BYTES`], which the caller takes
+//! out of its memory budget. A [`KeyCursor`] can read in pieces instead, and can give up all it
+//! holds while its client is slow.
 //!
-//! A download may take longer than a token lives. Before a block is opened, OM renews its token if that
-//! expires soon, together with those of the blocks that follow. If a datanode refuses a token anyway, it is
-//! renewed once.
+//! A download may take longer than a token lives. Before a block is opened, OM renews its token if
+//! that expires soon, together with those of the blocks that follow. If a datanode refuses a token
+//! anyway, it is renewed once.
 //!
 //! Invariant: the items together are exactly the requested range, or the last item is an error.
 //!
-//! Not here: which version is read and whether that is allowed (gateway), checks of the bytes (datanode and
-//! its stub).
+//! Not here: which version is read and whether that is allowed (gateway), checks of the bytes
+//! (datanode and its stub).
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -39,7 +41,9 @@ use wire::clock;
 use wire::datanode::ReadBlock;
 use wire::ids::{ContainerId, DatanodeId, WriteId};
 use wire::limits::{CHUNK_BYTES, CLOCK_SKEW_MS};
-use wire::om::{BucketRef, GetLayout, LAYOUT_PAGE_ENTRIES_MAX, LayoutPage, RefreshLocations, RenewTokens};
+use wire::om::{
+    BucketRef, GetLayout, LAYOUT_PAGE_ENTRIES_MAX, LayoutPage, RefreshLocations, RenewTokens,
+};
 use wire::status::{Failure, Status};
 
 use crate::block_write::{LAST_PATIENCE, STANDSTILL};
@@ -49,20 +53,24 @@ use crate::metrics;
 use crate::service::{ChunkStream, Datanodes};
 use crate::session::Session;
 
-/// The most memory a stream holds: the run being sent and the next one, of 512 KiB each (see datanode).
+/// The most memory a stream holds: the run being sent and the next one, of 512 KiB each (see
+/// datanode).
 pub const READ_AHEAD_BYTES: usize = 1 << 20;
 /// The most memory a cursor without read-ahead holds: one piece, and half of another that is
 /// being sent.
 pub const PIECES_BYTES: usize = PIECE_BYTES + PIECE_BYTES / 2;
 /// Size of a piece in bytes: two chunks.
 const PIECE_BYTES: usize = 2 * CHUNK_BYTES;
-/// If a replica sends nothing for this long, the next one is tried. The last replica gets `LAST_PATIENCE`.
+/// If a replica sends nothing for this long, the next one is tried. The last replica gets
+/// `LAST_PATIENCE`.
 const REPLICA_PATIENCE: Duration = Duration::from_secs(1);
-/// How long a datanode that failed a read is asked after the others, unless it serves a read before. Long
-/// enough that a stopped node delays few readers, and short enough that a restarted one is soon used again.
+/// How long a datanode that failed a read is asked after the others, unless it serves a read
+/// before. Long enough that a stopped node delays few readers, and short enough that a restarted
+/// one is soon used again.
 const FAILED_MEMORY: Duration = Duration::from_secs(10);
 
-/// A token that expires within this time is renewed before use. Clocks differ, and a replica may be slow.
+/// A token that expires within this time is renewed before use. Clocks differ, and a replica may be
+/// slow.
 const TOKEN_LEFT_MS: u64 = 2 * CLOCK_SKEW_MS;
 
 /// The bytes of a key, in order.
@@ -81,8 +89,8 @@ impl KeyReader {
         Arc::new(Self { session, datanodes, failed: FailedNodes::new(FAILED_MEMORY) })
     }
 
-    /// Streams the bytes `range` of a version whose block list begins with `first`. Fetches further pages as
-    /// needed.
+    /// Streams the bytes `range` of a version whose block list begins with `first`. Fetches further
+    /// pages as needed.
     pub fn read(
         self: &Arc<Self>,
         bucket: BucketRef,
@@ -90,9 +98,10 @@ impl KeyReader {
         first: LayoutPage,
         range: Range<u64>,
     ) -> KeyStream {
-        Box::pin(stream::try_unfold(self.cursor(bucket, write_id, first, range), |mut cursor| async {
-            Ok(cursor.next().await?.map(|bytes| (bytes, cursor)))
-        }))
+        Box::pin(stream::try_unfold(
+            self.cursor(bucket, write_id, first, range),
+            |mut cursor| async { Ok(cursor.next().await?.map(|bytes| (bytes, cursor))) },
+        ))
     }
 
     /// Like [`Self::read`], for a caller that controls how much memory the read holds.
@@ -163,7 +172,8 @@ struct OpenSlice {
     body: ChunkStream,
     /// Where the body ends in the object, in bytes. That may be before the block's end.
     until: u64,
-    /// Number of bytes to drop from the next run, because a datanode begins at the start of a chunk.
+    /// Number of bytes to drop from the next run, because a datanode begins at the start of a
+    /// chunk.
     skip: u64,
 }
 
@@ -187,13 +197,14 @@ impl Slice {
 }
 
 impl KeyCursor {
-    /// Sets whether datanodes may read ahead from the next call to them on. If not, they are asked for one small
-    /// piece at a time.
+    /// Sets whether datanodes may read ahead from the next call to them on. If not, they are asked
+    /// for one small piece at a time.
     pub fn set_read_ahead(&mut self, reads_ahead: bool) {
         self.piece_bytes = if reads_ahead { u64::MAX } else { PIECE_BYTES as u64 };
     }
 
-    /// Ends the current call to a datanode, which frees what was read ahead. The next read begins at `position`.
+    /// Ends the current call to a datanode, which frees what was read ahead. The next read begins
+    /// at `position`.
     pub fn seek(&mut self, position: u64) {
         if let Some(open) = self.open.take() {
             self.close(open);
@@ -210,8 +221,8 @@ impl KeyCursor {
         self.slices.len()
     }
 
-    /// Keeps at most `blocks_max` entries of the block list in memory. OM is asked for the others when they are
-    /// needed, which fails if the version has been deleted by then.
+    /// Keeps at most `blocks_max` entries of the block list in memory. OM is asked for the others
+    /// when they are needed, which fails if the version has been deleted by then.
     pub fn limit_known_blocks(&mut self, blocks_max: usize) {
         self.slices_max = blocks_max;
         if let Some(first_dropped) = self.slices.get(blocks_max) {
@@ -221,14 +232,16 @@ impl KeyCursor {
         self.slices.shrink_to_fit();
     }
 
-    /// Ends the call to a datanode. The block stays known, so that a seek into it needs no call to OM.
+    /// Ends the call to a datanode. The block stays known, so that a seek into it needs no call to
+    /// OM.
     fn close(&mut self, open: OpenSlice) {
         let OpenSlice { mut slice, replica, .. } = open;
         slice.replicas.push_front(replica);
         self.slices.push_front(slice);
     }
 
-    /// Returns the next bytes, or None at the end of the range. Must not be called again after a failure.
+    /// Returns the next bytes, or None at the end of the range. Must not be called again after a
+    /// failure.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         while self.position < self.end {
             let Some(mut open) = self.open.take() else {
@@ -288,8 +301,8 @@ impl KeyCursor {
         slice.note(failure);
     }
 
-    /// Puts the best replica first. Otherwise the order depends on the block, so that readers do not all go
-    /// to the same node.
+    /// Puts the best replica first. Otherwise the order depends on the block, so that readers do
+    /// not all go to the same node.
     fn sort(&self, slice: &mut Slice) {
         let replicas = slice.replicas.make_contiguous();
         if replicas.len() < 2 {
@@ -319,7 +332,13 @@ impl KeyCursor {
                     .min(self.piece_bytes - skip);
                 match patient(self.open_at(&slice, replica.clone(), length), patience).await {
                     Some(Ok(body)) => {
-                        return Ok(OpenSlice { slice, replica, body, until: self.position + length, skip });
+                        return Ok(OpenSlice {
+                            slice,
+                            replica,
+                            body,
+                            until: self.position + length,
+                            skip,
+                        });
                     }
                     Some(Err(failure)) if failure.status == Status::Denied && !slice.is_renewed => {
                         slice.is_renewed = true;
@@ -332,7 +351,8 @@ impl KeyCursor {
             }
             if slice.is_refreshed {
                 let block = slice.entry.block;
-                let nobody = || Failure::new(Status::Retry, format!("no replica of block {block} is known"));
+                let nobody =
+                    || Failure::new(Status::Retry, format!("no replica of block {block} is known"));
                 return Err(slice.failure.unwrap_or_else(nobody));
             }
             self.refresh(&mut slice).await;
@@ -358,16 +378,19 @@ impl KeyCursor {
         async move { datanode?.read_block(request).await }
     }
 
-    /// Asks OM to renew the token of a block, and those of later blocks that expire soon. If that fails, the
-    /// old token is used, and the datanode decides whether it is still valid.
+    /// Asks OM to renew the token of a block, and those of later blocks that expire soon. If that
+    /// fails, the old token is used, and the datanode decides whether it is still valid.
     async fn renew_tokens(&mut self, slice: &mut Slice) {
         let is_due = |next: &&mut Slice| ends_soon(&next.token);
         let mut due: Vec<&mut Slice> =
             self.slices.iter_mut().filter(is_due).take(LAYOUT_PAGE_ENTRIES_MAX - 1).collect();
         due.insert(0, slice);
-        let blocks = due.iter().map(|slice| (slice.entry.block, slice.entry.block_length)).collect();
+        let blocks =
+            due.iter().map(|slice| (slice.entry.block, slice.entry.block_length)).collect();
         match self.reader.session.call(RenewTokens { blocks }).await {
-            Ok(tokens) => due.into_iter().zip(tokens).for_each(|(slice, token)| slice.token = token),
+            Ok(tokens) => {
+                due.into_iter().zip(tokens).for_each(|(slice, token)| slice.token = token)
+            }
             Err(error) => {
                 let failure = failure_of(error);
                 tracing::info!(block = %due[0].entry.block, %failure, "read tokens could not be renewed");
@@ -399,13 +422,19 @@ impl KeyCursor {
                     return Ok(slice);
                 }
             }
-            let request =
-                GetLayout { bucket: self.bucket.clone(), write_id: self.write_id, from: self.position };
+            let request = GetLayout {
+                bucket: self.bucket.clone(),
+                write_id: self.write_id,
+                from: self.position,
+            };
             let page = self.reader.session.call(request).await.map_err(failure_of)?;
             let before = self.page_end;
             self.take_page(page);
             if self.page_end <= before || self.page_end <= self.position {
-                return Err(Failure::new(Status::Internal, "the block list ends before the key does"));
+                return Err(Failure::new(
+                    Status::Internal,
+                    "the block list ends before the key does",
+                ));
             }
         }
     }
@@ -449,8 +478,8 @@ fn silent(datanode: DatanodeId) -> Failure {
     Failure::new(Status::Retry, format!("datanode {datanode} gives nothing"))
 }
 
-/// Waits for `work`, but no longer than `patience`. If the timer fires late, this process itself was stopped.
-/// That says nothing about the work, so the wait begins again.
+/// Waits for `work`, but no longer than `patience`. If the timer fires late, this process itself
+/// was stopped. That says nothing about the work, so the wait begins again.
 async fn patient<T>(work: impl Future<Output = T>, patience: Duration) -> Option<T> {
     let mut work = pin!(work);
     loop {

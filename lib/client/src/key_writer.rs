@@ -1,5 +1,5 @@
-//! Writes a key's bytes as blocks. A block goes to all its datanodes at once, and each acknowledges it when
-//! it is durable.
+//! Writes a key's bytes as blocks. A block goes to all its datanodes at once, and each acknowledges
+//! it when it is durable.
 //!
 //! ```text
 //!   body --push--> [run of <= 256 KiB, CRC32C per 64 KiB] --> BlockWrite: write_block on each datanode
@@ -11,25 +11,25 @@
 //!                                          Refused -> write another block, or 503
 //! ```
 //!
-//! A body of known length is written in blocks of at most 256 MiB. A body of unknown length is first
-//! buffered, up to 4 MiB. If it is longer, it gets a block of 16 MiB and then blocks of 64 MiB, and the
-//! datanode frees the unused end of the last one. A body that fits the stream buffer is kept in memory until
-//! it is durable. Of a longer body, only the first runs of each block are kept. The caller takes this memory
-//! out of its budget (see [`body_memory`]). Where memory is scarce, it can ask for less with
-//! [`KeySink::spare_memory`].
+//! A body of known length is written in blocks of at most 256 MiB. A body of unknown length is
+//! first buffered, up to 4 MiB. If it is longer, it gets a block of 16 MiB and then blocks of 64
+//! MiB, and the datanode frees the unused end of the last one. A body that fits the stream buffer
+//! is kept in memory until it is durable. Of a longer body, only the first runs of each block are
+//! kept. The caller takes this memory out of its budget (see [`body_memory`]). Where memory is
+//! scarce, it can ask for less with [`KeySink::spare_memory`].
 //!
-//! A block takes its whole length in its container, even if the client never sends it. So the bytes that
-//! were announced but not sent are limited for the whole gateway. Beyond that limit, a body begins with a
-//! short block and gets longer ones as its bytes arrive.
+//! A block takes its whole length in its container, even if the client never sends it. So the bytes
+//! that were announced but not sent are limited for the whole gateway. Beyond that limit, a body
+//! begins with a short block and gets longer ones as its bytes arrive.
 //!
-//! A pipeline of two datanodes tolerates no failure. One replica alone cannot be committed, and bytes that
-//! are no longer in memory cannot be written elsewhere. So a longer body is written to such a pipeline in
-//! blocks that fit in memory. Each is acknowledged before the next begins, so a failure costs only one block
-//! that is written again.
+//! A pipeline of two datanodes tolerates no failure. One replica alone cannot be committed, and
+//! bytes that are no longer in memory cannot be written elsewhere. So a longer body is written to
+//! such a pipeline in blocks that fit in memory. Each is acknowledged before the next begins, so a
+//! failure costs only one block that is written again.
 //!
 //! Invariants:
-//! * A block entry is returned only if every datanode of the pipeline has acknowledged the block, or if SCM
-//!   has accepted a `degrade` to datanodes that have all acknowledged it.
+//! * A block entry is returned only if every datanode of the pipeline has acknowledged the block,
+//!   or if SCM has accepted a `degrade` to datanodes that have all acknowledged it.
 //! * A refusal never leads to `degrade`, because the replica is healthy.
 //! * If a disk is full and no other pipeline avoids it, the caller is told so at once.
 //! * After a container refused a block or was degraded, its loans are given up.
@@ -62,34 +62,36 @@ use crate::metrics;
 use crate::service::Datanodes;
 use crate::session::Session;
 
-/// Size of a run of a streamed body in bytes: four chunks. Larger runs save little and cost memory per
-/// connection.
+/// Size of a run of a streamed body in bytes: four chunks. Larger runs save little and cost memory
+/// per connection.
 const STREAM_RUN_BYTES: usize = 4 * CHUNK_BYTES;
-/// If a body has not filled a run after this long, the whole chunks that have arrived are sent. At 1 KiB/s,
-/// the slowest speed that the gateway accepts, a full run would take longer than a datanode waits
-/// (`BODY_IDLE_DEADLINE`).
+/// If a body has not filled a run after this long, the whole chunks that have arrived are sent. At
+/// 1 KiB/s, the slowest speed that the gateway accepts, a full run would take longer than a
+/// datanode waits (`BODY_IDLE_DEADLINE`).
 const RUN_WAIT: Duration = Duration::from_secs(20);
-/// Number of runs of a longer body that are kept, so that they can be written elsewhere. A datanode refuses a
-/// block before it takes the first run, also over HTTP. By then no more runs than this can have been fed.
+/// Number of runs of a longer body that are kept, so that they can be written elsewhere. A datanode
+/// refuses a block before it takes the first run, also over HTTP. By then no more runs than this
+/// can have been fed.
 const RUNS_HELD: usize = RUNS_IN_FLIGHT_MAX + 2;
-/// A body with this many blocks gets no more short ones for pipelines of two, because 5 GiB in blocks of 64
-/// MiB must still fit one commit. At 1 MiB each, this many blocks last until SCM opens containers on three
-/// datanodes again.
+/// A body with this many blocks gets no more short ones for pipelines of two, because 5 GiB in
+/// blocks of 64 MiB must still fit one commit. At 1 MiB each, this many blocks last until SCM opens
+/// containers on three datanodes again.
 const SHORT_BLOCKS_MAX: usize = 40;
-/// Maximum number of bytes that long blocks may have announced and not sent. It is less than half a container.
-/// Honest clients reach it only with many uploads at once, where the syncs of a few more blocks overlap.
+/// Maximum number of bytes that long blocks may have announced and not sent. It is less than half a
+/// container. Honest clients reach it only with many uploads at once, where the syncs of a few more
+/// blocks overlap.
 const UNSENT_BYTES_MAX: u64 = 2 << 30;
 /// Beyond that limit, a block is at most this many times as long as what its body has sent before.
 const BLOCK_GROWTH_FACTOR: u64 = 4;
 /// How many blocks are tried for the same bytes, after refusals and failures.
 const BLOCKS_TRIED_MAX: u32 = 7;
-/// How long a datanode that failed a write is avoided, unless it acknowledges a block before. This is twice
-/// as long as SCM needs to notice that it is silent. It is not much longer, because meanwhile there is one
-/// node less for the next failure.
+/// How long a datanode that failed a write is avoided, unless it acknowledges a block before. This
+/// is twice as long as SCM needs to notice that it is silent. It is not much longer, because
+/// meanwhile there is one node less for the next failure.
 const FAILED_MEMORY: Duration = Duration::from_secs(10);
-/// How long to wait for another block after a pipeline was lost or a second block was refused. The wait
-/// doubles each time, because SCM needs a moment to open a complete pipeline. Over all tries it adds up to
-/// 2.5 seconds.
+/// How long to wait for another block after a pipeline was lost or a second block was refused. The
+/// wait doubles each time, because SCM needs a moment to open a complete pipeline. Over all tries
+/// it adds up to 2.5 seconds.
 const LOST_PAUSE: Duration = Duration::from_millis(40);
 
 /// The longest of these pauses.
@@ -105,9 +107,9 @@ pub const fn body_memory(length: Option<u64>) -> usize {
     }
 }
 
-/// The least memory in bytes that is enough for a body of any length: as many runs, but of one chunk each.
-/// The body is then sent in smaller pieces, and can be written elsewhere only until more than this has
-/// arrived.
+/// The least memory in bytes that is enough for a body of any length: as many runs, but of one
+/// chunk each. The body is then sent in smaller pieces, and can be written elsewhere only until
+/// more than this has arrived.
 pub const BODY_MEMORY_MIN: usize = RUNS_HELD * CHUNK_BYTES;
 
 /// Writes blocks for a gateway.
@@ -117,8 +119,9 @@ pub struct KeyWriter {
     datanodes: Arc<Datanodes>,
     degrades: Arc<Degrades>,
     failed: Arc<FailedNodes>,
-    /// Bytes that long blocks have announced, minus the bytes streamed since. An abandoned block stays in this
-    /// sum until other bodies have made up for it, because its place in the container is never reused.
+    /// Bytes that long blocks have announced, minus the bytes streamed since. An abandoned block
+    /// stays in this sum until other bodies have made up for it, because its place in the container
+    /// is never reused.
     unsent_bytes: Arc<AtomicU64>,
 }
 
@@ -136,9 +139,13 @@ impl KeyWriter {
         }
     }
 
-    /// Writes a body that is completely here and at most one run long (`CHUNK_RUN_BYTES_MAX`). An empty body
-    /// has no block.
-    pub async fn write_small(&self, replication: Replication, data: Bytes) -> Result<WrittenBlocks, Failure> {
+    /// Writes a body that is completely here and at most one run long (`CHUNK_RUN_BYTES_MAX`). An
+    /// empty body has no block.
+    pub async fn write_small(
+        &self,
+        replication: Replication,
+        data: Bytes,
+    ) -> Result<WrittenBlocks, Failure> {
         let mut written = WrittenBlocks::new(self.loans.session().clone());
         if data.is_empty() {
             return Ok(written);
@@ -197,19 +204,24 @@ impl KeyWriter {
     ) -> OpenBlock {
         let Streamed { is_exact, memory } = kind;
         let pipeline = &lent.pipeline;
-        let is_frail = pipeline.replication == Replication::Three && pipeline.members.len() <= THREE_MIN;
+        let is_frail =
+            pipeline.replication == Replication::Three && pipeline.members.len() <= THREE_MIN;
         let is_short = is_frail && written.entries.len() < SHORT_BLOCKS_MAX;
         let kept = begun.max(memory);
         let wanted = if is_short { wanted.min(kept) } else { wanted };
         // A run at the end of a block may be as short as one chunk.
-        let held_max =
-            if wanted <= kept { wanted.div_ceil(CHUNK_BYTES as u64) as usize + 1 } else { RUNS_HELD };
+        let held_max = if wanted <= kept {
+            wanted.div_ceil(CHUNK_BYTES as u64) as usize + 1
+        } else {
+            RUNS_HELD
+        };
         written.take_in(&lent);
         // Use whole chunks, so that only the last chunk of a block can be short.
-        let longest =
-            lent.token.claim.length_max.min(BLOCK_BYTES_MAX) / CHUNK_BYTES as u64 * CHUNK_BYTES as u64;
+        let longest = lent.token.claim.length_max.min(BLOCK_BYTES_MAX) / CHUNK_BYTES as u64
+            * CHUNK_BYTES as u64;
         let capacity = wanted.min(longest);
-        let write = BlockWrite::start(&self.datanodes, self.failed.clone(), &lent, capacity, is_exact);
+        let write =
+            BlockWrite::start(&self.datanodes, self.failed.clone(), &lent, capacity, is_exact);
         OpenBlock {
             lent,
             capacity,
@@ -236,7 +248,8 @@ impl KeyWriter {
         metrics::block_rewritten(why);
         tracing::info!(from = %old.lent.block, to = %lent.block, why, "writing a block again elsewhere");
         let OpenBlock { capacity, shape, length, crcs, runs, write, .. } = old;
-        // Stop the old write first. Two writes of the same bytes would take twice the memory of the window.
+        // Stop the old write first. Two writes of the same bytes would take twice the memory of the
+        // window.
         drop(write);
         let mut new = match shape {
             Shape::Small => {
@@ -246,14 +259,17 @@ impl KeyWriter {
             Shape::Streamed(kind) => self.open(lent, capacity, length, kind, written),
         };
         if new.capacity < length {
-            return Err(Failure::new(Status::Retry, "no container has room for the block; try again"));
+            return Err(Failure::new(
+                Status::Retry,
+                "no container has room for the block; try again",
+            ));
         }
         (new.length, new.crcs, new.runs) = (length, crcs, runs);
         Ok(new)
     }
 
-    /// Feeds the runs that are not fed yet, and closes the block if `closes`. Tries other blocks if this one
-    /// cannot be written.
+    /// Feeds the runs that are not fed yet, and closes the block if `closes`. Tries other blocks if
+    /// this one cannot be written.
     async fn advance(
         &self,
         mut open: OpenBlock,
@@ -279,19 +295,21 @@ impl KeyWriter {
                     open.check_held(&failure)?;
                     // Every other block on the same datanodes would be refused too.
                     let failed = self.failed.all();
-                    let lent = self.loans.take_avoiding(replication, &failed).await.ok_or(failure)?;
+                    let lent =
+                        self.loans.take_avoiding(replication, &failed).await.ok_or(failure)?;
                     self.loans.leave(open.lent.block.container);
                     (lent, "refused")
                 }
                 Verdict::Refused(failure) => {
-                    // A datanode that has only just started, or gave up a slow body, can take the container's
-                    // next block.
+                    // A datanode that has only just started, or gave up a slow body, can take the
+                    // container's next block.
                     if !matches!(failure.status, Status::NotReady | Status::TooSlow) {
                         self.loans.leave(open.lent.block.container);
                     }
                     open.check_held(&failure)?;
                     if turn > 0 {
-                        // One closing container is usual. Several mean that OM and SCM need a moment.
+                        // One closing container is usual. Several mean that OM and SCM need a
+                        // moment.
                         tokio::time::sleep(pause).await;
                         pause *= 2;
                     }
@@ -314,8 +332,8 @@ impl KeyWriter {
         Err(took_none())
     }
 
-    /// Returns a block that avoids the datanodes that failed this one, if all bytes are here and there is
-    /// such a block. Tries only once per block.
+    /// Returns a block that avoids the datanodes that failed this one, if all bytes are here and
+    /// there is such a block. Tries only once per block.
     async fn without(
         &self,
         open: &mut OpenBlock,
@@ -408,8 +426,8 @@ pub struct KeySink {
 }
 
 impl KeySink {
-    /// Limits the memory of this writer to [`BODY_MEMORY_MIN`]. Must be called before the first bytes are
-    /// pushed.
+    /// Limits the memory of this writer to [`BODY_MEMORY_MIN`]. Must be called before the first
+    /// bytes are pushed.
     pub fn spare_memory(&mut self) {
         (self.memory, self.run_bytes) = (self.memory.min(BODY_MEMORY_MIN), CHUNK_BYTES);
     }
@@ -503,12 +521,14 @@ impl KeySink {
             self.streamed += piece.len() as u64;
             let sent = |unsent: u64| Some(unsent.saturating_sub(piece.len() as u64));
             // This cannot fail, because `sent` always returns a value.
-            let _ = self.writer.unsent_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sent);
+            let _ =
+                self.writer.unsent_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sent);
             open.add(ChunkRun::new(piece));
             if !open.is_full() {
                 open = self.writer.advance(open, false, &mut self.written).await?;
             }
-            // A block that was begun again on a pipeline of two may be shorter, and so be full already.
+            // A block that was begun again on a pipeline of two may be shorter, and so be full
+            // already.
             if open.is_full() {
                 self.writer.close(open, &mut self.written).await?;
             } else {
@@ -530,7 +550,8 @@ impl KeySink {
         // The declared length is believed only while few announced bytes are outstanding.
         let unsent = &self.writer.unsent_bytes;
         let earned = (self.streamed * BLOCK_GROWTH_FACTOR).max(STREAM_BUFFER_BYTES as u64);
-        let is_believed = unsent.load(Ordering::Relaxed) + wanted.min(BLOCK_BYTES_MAX) <= UNSENT_BYTES_MAX;
+        let is_believed =
+            unsent.load(Ordering::Relaxed) + wanted.min(BLOCK_BYTES_MAX) <= UNSENT_BYTES_MAX;
         let wanted = if is_believed { wanted } else { wanted.min(earned) };
 
         let open = self.writer.open(lent, wanted, 0, kind, &mut self.written);
@@ -570,8 +591,8 @@ struct OpenBlock {
     /// The runs that are still in memory, from number `first_held` on.
     runs: Vec<ChunkRun>,
     first_held: usize,
-    /// While the block has no more runs than this, all of them are kept, so that they can be written
-    /// elsewhere.
+    /// While the block has no more runs than this, all of them are kept, so that they can be
+    /// written elsewhere.
     held_max: usize,
     write: BlockWrite,
     has_tried_without: bool,
@@ -629,8 +650,8 @@ fn gave_up(failure: &Failure) -> Failure {
     }
 }
 
-/// Durable blocks that no key refers to yet. Dropping this releases them, unless [`Self::committed`] was
-/// called.
+/// Durable blocks that no key refers to yet. Dropping this releases them, unless
+/// [`Self::committed`] was called.
 pub struct WrittenBlocks {
     session: Arc<Session>,
     entries: Vec<BlockEntry>,
@@ -648,8 +669,8 @@ impl WrittenBlocks {
         &self.entries
     }
 
-    /// Keeps the blocks, because a key or part refers to them. Call this also if the outcome of the commit is
-    /// unknown, since OM's own clean-up then decides.
+    /// Keeps the blocks, because a key or part refers to them. Call this also if the outcome of the
+    /// commit is unknown, since OM's own clean-up then decides.
     pub fn committed(mut self) {
         // Ids of refused blocks are released all the same.
         let entries = std::mem::take(&mut self.entries);
@@ -670,8 +691,12 @@ impl WrittenBlocks {
 impl Drop for WrittenBlocks {
     fn drop(&mut self) {
         let current = self.session.id();
-        let blocks: Vec<BlockId> =
-            self.taken.drain(..).filter(|(session, _)| *session == current).map(|(_, block)| block).collect();
+        let blocks: Vec<BlockId> = self
+            .taken
+            .drain(..)
+            .filter(|(session, _)| *session == current)
+            .map(|(_, block)| block)
+            .collect();
         if blocks.is_empty() || tokio::runtime::Handle::try_current().is_err() {
             return;
         }

@@ -1,13 +1,14 @@
 //! Calls to OM, SCM and datanodes, and the reader and writer of keys.
 //!
 //! * `service`: one trait per service, with typed calls.
-//! * `failover`: finds the leader of OM or SCM and repeats calls. `relay`: passes calls on to the leader for
-//!   nodes that cannot reach it.
+//! * `failover`: finds the leader of OM or SCM and repeats calls. `relay`: passes calls on to the
+//!   leader for nodes that cannot reach it.
 //! * `session`: a gateway's session with OM. `loans`: the block ids that OM has lent to it.
 //! * `key_writer`, `key_reader`: write a key's bytes as blocks on datanodes, and read them back.
 //!   `block_write`: writes one block to all its replicas. `degrade`: excludes replicas that failed.
 //!   `failed_nodes`: remembers datanodes that failed, so that they are avoided for a while.
-//! * `http`: the same traits over HTTP: stubs for callers, and routers that serve an implementation.
+//! * `http`: the same traits over HTTP: stubs for callers, and routers that serve an
+//!   implementation.
 //!
 //! Not here: what the services do (meta, scm, datanode), S3 (gateway).
 

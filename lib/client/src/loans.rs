@@ -1,9 +1,9 @@
 //! The block ids that OM has lent to this gateway. Writers take them one by one.
 //!
-//! A loan is fetched before it is needed, and its ids are used in order. The gateway gives a loan up when its
-//! token is about to expire, when a datanode refused its container, when the container was degraded, or when
-//! its session has ended. The unused ids go back to OM. If possible, a writer gets no loan whose pipeline has
-//! a datanode that failed recently.
+//! A loan is fetched before it is needed, and its ids are used in order. The gateway gives a loan
+//! up when its token is about to expire, when a datanode refused its container, when the container
+//! was degraded, or when its session has ended. The unused ids go back to OM. If possible, a writer
+//! gets no loan whose pipeline has a datanode that failed recently.
 //!
 //! Invariants:
 //! * An id is handed out only once.
@@ -32,15 +32,16 @@ use crate::session::Session;
 
 /// The next loan is fetched when fewer ids than this are left.
 const LOW_WATER: u32 = 96;
-/// Maximum number of containers that OM is asked to avoid, because they refused a write or were degraded.
-/// Older ones are forgotten, since they are closed by then.
+/// Maximum number of containers that OM is asked to avoid, because they refused a write or were
+/// degraded. Older ones are forgotten, since they are closed by then.
 const AVOID_MAX: usize = 16;
-/// How long a writer waits for a loan that avoids certain datanodes. A write may take three seconds, and
-/// giving up a slow replica takes two of them. This is half of the rest.
+/// How long a writer waits for a loan that avoids certain datanodes. A write may take three
+/// seconds, and giving up a slow replica takes two of them. This is half of the rest.
 const AVOIDING_WAIT: Duration = Duration::from_millis(500);
 /// If no loan avoids certain datanodes, it is this long before one is asked for again.
 const AVOIDING_PAUSE: Duration = Duration::from_secs(1);
-/// How many times one writer asks for such a loan. Other writers may use up the ids before it gets one.
+/// How many times one writer asks for such a loan. Other writers may use up the ids before it gets
+/// one.
 const AVOIDING_TURNS: usize = 3;
 /// Maximum number of loans of one kind. Two are usual: one in use and one fetched ahead.
 const LOANS_MAX: usize = 16;
@@ -55,8 +56,8 @@ pub(crate) struct LentBlock {
     pub(crate) session: SessionId,
 }
 
-/// A loan that is being fetched, for all who wait for it. Returns whether it avoids the datanodes that it
-/// should.
+/// A loan that is being fetched, for all who wait for it. Returns whether it avoids the datanodes
+/// that it should.
 type Fetch = Shared<BoxFuture<'static, Result<bool, Failure>>>;
 
 /// All loans of a gateway.
@@ -95,7 +96,8 @@ impl OpenLoan {
     }
 
     fn avoids(&self, datanodes: &BTreeSet<DatanodeId>) -> bool {
-        datanodes.is_empty() || !self.pipeline.members.iter().any(|member| datanodes.contains(&member.id))
+        datanodes.is_empty()
+            || !self.pipeline.members.iter().any(|member| datanodes.contains(&member.id))
     }
 }
 
@@ -108,16 +110,20 @@ impl Loans {
         &self.session
     }
 
-    /// Returns one id, from a loan at hand or a new one. It avoids datanodes that failed recently, if
-    /// possible.
-    pub(crate) async fn take(self: &Arc<Self>, replication: Replication) -> Result<LentBlock, Failure> {
+    /// Returns one id, from a loan at hand or a new one. It avoids datanodes that failed recently,
+    /// if possible.
+    pub(crate) async fn take(
+        self: &Arc<Self>,
+        replication: Replication,
+    ) -> Result<LentBlock, Failure> {
         let failed = self.failed.all();
         if !failed.is_empty()
             && let Some(block) = self.take_avoiding(replication, &failed).await
         {
             return Ok(block);
         }
-        // If many datanodes failed, no pipeline may avoid them all. Then avoid only the one that failed last.
+        // If many datanodes failed, no pipeline may avoid them all. Then avoid only the one that
+        // failed last.
         if failed.len() > 1
             && let Some(latest) = self.failed.latest()
             && let Some(block) = self.take_avoiding(replication, &BTreeSet::from([latest])).await
@@ -132,7 +138,8 @@ impl Loans {
         }
     }
 
-    /// Returns an id whose pipeline has none of `datanodes`, if there is one or a new loan soon brings one.
+    /// Returns an id whose pipeline has none of `datanodes`, if there is one or a new loan soon
+    /// brings one.
     pub(crate) async fn take_avoiding(
         self: &Arc<Self>,
         replication: Replication,
@@ -153,7 +160,8 @@ impl Loans {
         let block = self.take_at_hand(replication, datanodes);
         if block.is_none() {
             let until = Instant::now() + AVOIDING_PAUSE;
-            self.pools.lock().entry(replication).or_default().fruitless = Some((datanodes.clone(), until));
+            self.pools.lock().entry(replication).or_default().fruitless =
+                Some((datanodes.clone(), until));
         }
         block
     }
@@ -161,11 +169,12 @@ impl Loans {
     fn is_fruitless(&self, replication: Replication, datanodes: &BTreeSet<DatanodeId>) -> bool {
         let pools = self.pools.lock();
         let fruitless = pools.get(&replication).and_then(|pool| pool.fruitless.as_ref());
-        fruitless.is_some_and(|(fewer, until)| fewer.is_subset(datanodes) && *until > Instant::now())
+        fruitless
+            .is_some_and(|(fewer, until)| fewer.is_subset(datanodes) && *until > Instant::now())
     }
 
-    /// Gives up the loans of a container that refused a block or was degraded, and asks OM to avoid the
-    /// container.
+    /// Gives up the loans of a container that refused a block or was degraded, and asks OM to avoid
+    /// the container.
     pub(crate) fn leave(self: &Arc<Self>, container: ContainerId) {
         {
             let mut avoid = self.avoid.lock();
@@ -247,7 +256,8 @@ impl Loans {
             outcome
         });
         let ended = || Failure::new(Status::Retry, "the gateway is shutting down");
-        let fetch = task.map(move |outcome| outcome.unwrap_or_else(|_| Err(ended()))).boxed().shared();
+        let fetch =
+            task.map(move |outcome| outcome.unwrap_or_else(|_| Err(ended()))).boxed().shared();
         *slot = Some(fetch.clone());
         fetch
     }
@@ -276,8 +286,8 @@ impl Loans {
         let pipeline = Arc::new(loan.pipeline.clone());
         let session = *session.lock();
         let open = OpenLoan { loan, pipeline, session, used: 0, taken_ms };
-        // The container may have been given up while OM answered. But if OM lends it although it was asked to
-        // avoid it, there is no other.
+        // The container may have been given up while OM answered. But if OM lends it although it
+        // was asked to avoid it, there is no other.
         let container = open.loan.container;
         if !avoid.contains(&container) && self.avoid.lock().contains(&container) {
             self.return_loans(vec![open]);
@@ -304,10 +314,11 @@ impl Loans {
         let session = self.session.clone();
         platform::task::spawn(async move {
             for open in loans {
-                // Return only ids that were never handed out, because a writer may still commit the others.
-                // If this fails, OM takes the ids back when the loan expires or the session ends.
-                let unused =
-                    open.loan.first.0 + u64::from(open.used)..open.loan.first.0 + u64::from(open.loan.count);
+                // Return only ids that were never handed out, because a writer may still commit the
+                // others. If this fails, OM takes the ids back when the loan expires or the session
+                // ends.
+                let unused = open.loan.first.0 + u64::from(open.used)
+                    ..open.loan.first.0 + u64::from(open.loan.count);
                 let blocks: Vec<BlockId> = unused
                     .map(|local| BlockId { container: open.loan.container, local: LocalId(local) })
                     .collect();

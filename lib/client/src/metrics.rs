@@ -1,10 +1,11 @@
-//! Metrics of key writers and readers and of calls between nodes. Users cannot choose the value of any label.
+//! Metrics of key writers and readers and of calls between nodes. Users cannot choose the value of
+//! any label.
 
 use metrics::counter;
 use wire::scm::Degraded;
 
-/// Replicas that failed while a block was written: they made no progress, or returned an error other than a
-/// refusal.
+/// Replicas that failed while a block was written: they made no progress, or returned an error
+/// other than a refusal.
 pub const WRITE_REPLICA_FAILURES: &str = "client_write_replica_failures_total";
 /// Blocks that were written again elsewhere. The label `why` is `refused` or `failed`.
 pub const BLOCKS_REWRITTEN: &str = "client_blocks_rewritten_total";
@@ -31,8 +32,14 @@ pub fn describe() {
         READ_REPLICA_FAILURES,
         "Replicas that failed a reader, before or after its first byte."
     );
-    metrics::describe_counter!(LOCATIONS_REFRESHED, "Reads for which OM was asked where a container is now.");
-    metrics::describe_counter!(CALLS_REFUSED, "Calls from other nodes that were not let in, by why.");
+    metrics::describe_counter!(
+        LOCATIONS_REFRESHED,
+        "Reads for which OM was asked where a container is now."
+    );
+    metrics::describe_counter!(
+        CALLS_REFUSED,
+        "Calls from other nodes that were not let in, by why."
+    );
     metrics::describe_gauge!(
         PEER_CLOCK_OFF,
         metrics::Unit::Seconds,

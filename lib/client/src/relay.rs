@@ -1,11 +1,12 @@
 //! Passes a call on to the leader for a node that cannot reach the leader itself.
 //!
-//! When only the network between two nodes is cut, the group keeps its leader, since the others still hear
-//! it. A node that is cut off from just the leader would then be useless to its clients until the network is
-//! repaired. So its calls go to another replica, which forwards them to the leader.
+//! When only the network between two nodes is cut, the group keeps its leader, since the others
+//! still hear it. A node that is cut off from just the leader would then be useless to its clients
+//! until the network is repaired. So its calls go to another replica, which forwards them to the
+//! leader.
 //!
-//! Invariant: a call is forwarded once, to the leader that this replica knows. A forwarded call is never
-//! forwarded again.
+//! Invariant: a call is forwarded once, to the leader that this replica knows. A forwarded call is
+//! never forwarded again.
 //!
 //! Not here: when a caller uses a relay (`failover`).
 

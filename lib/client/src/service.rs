@@ -1,8 +1,9 @@
 //! The services OM, SCM, datanode and gateway, as their callers see them.
 //!
-//! Each service is a trait. The service itself implements it for calls within the process, and the stubs in
-//! `http` implement it for calls over HTTP. Callers hold an `Arc<dyn ..>` and cannot tell the difference. So
-//! an all-in-one process is a cluster with one node, whose calls just do not use HTTP.
+//! Each service is a trait. The service itself implements it for calls within the process, and the
+//! stubs in `http` implement it for calls over HTTP. Callers hold an `Arc<dyn ..>` and cannot tell
+//! the difference. So an all-in-one process is a cluster with one node, whose calls just do not use
+//! HTTP.
 //!
 //! Not here: what the calls mean (see `wire::om`, `wire::scm`, `wire::datanode`, `wire::gateway`).
 
@@ -49,7 +50,8 @@ impl From<Rejection> for CallError {
 /// The Ozone Manager.
 #[async_trait]
 pub trait OmService: Send + Sync + 'static {
-    /// Answers one request. A command that was already proposed still runs if the future is dropped.
+    /// Answers one request. A command that was already proposed still runs if the future is
+    /// dropped.
     async fn handle(&self, request: OmRequest) -> Result<OmReply, CallError>;
 }
 
@@ -69,16 +71,25 @@ pub type ReplicaStream = Pin<Box<dyn Stream<Item = Result<ReplicaPiece, Failure>
 /// A datanode.
 #[async_trait]
 pub trait DatanodeService: Send + Sync + 'static {
-    /// Writes one block and returns once it is durable. If `body` fails, nothing of the block is kept.
-    async fn write_block(&self, request: WriteBlock, body: ChunkStream) -> Result<BlockReceipt, Failure>;
+    /// Writes one block and returns once it is durable. If `body` fails, nothing of the block is
+    /// kept.
+    async fn write_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkStream,
+    ) -> Result<BlockReceipt, Failure>;
 
     /// Writes one block whose bytes are all in `body`. This path is shorter, for small objects.
-    async fn write_small_block(&self, request: WriteBlock, body: ChunkRun) -> Result<BlockReceipt, Failure>;
+    async fn write_small_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkRun,
+    ) -> Result<BlockReceipt, Failure>;
 
     /// Reads the chunks that hold the requested range. The first run begins at the chunk that holds
-    /// `request.offset`, so the caller must cut off the bytes before it. The datanode checks the chunk list
-    /// against the digest, and each chunk against the list before sending it. Over HTTP the stub checks the
-    /// chunks again.
+    /// `request.offset`, so the caller must cut off the bytes before it. The datanode checks the
+    /// chunk list against the digest, and each chunk against the list before sending it. Over HTTP
+    /// the stub checks the chunks again.
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure>;
 
     /// Answers at once, even if the disks are busy. This tells a slow datanode from a dead one.
@@ -86,8 +97,8 @@ pub trait DatanodeService: Send + Sync + 'static {
         Err(Failure::new(Status::Internal, "this datanode cannot be asked"))
     }
 
-    /// Sends a whole sealed replica, so that another datanode can copy it: a head, blocks, an end. Chunks are
-    /// checked before they are sent. A damaged one ends the stream with `Corrupt`.
+    /// Sends a whole sealed replica, so that another datanode can copy it: a head, blocks, an end.
+    /// Chunks are checked before they are sent. A damaged one ends the stream with `Corrupt`.
     async fn fetch_replica(&self, request: FetchReplica) -> Result<ReplicaStream, Failure> {
         let message = format!("container {} cannot be copied from here yet", request.container);
         Err(Failure::new(Status::Internal, message))
@@ -104,15 +115,17 @@ pub trait GatewayService: Send + Sync + 'static {
 /// Makes a typed call to OM. For example, `call_om(om, GetBucket { .. })` returns a `BucketInfo`.
 pub async fn call_om<C: OmCall>(om: &dyn OmService, request: C) -> Result<C::Reply, CallError> {
     let reply = om.handle(request.into()).await?;
-    C::unwrap_reply(reply)
-        .ok_or_else(|| Failure::new(Status::Internal, "om answered another question than was asked").into())
+    C::unwrap_reply(reply).ok_or_else(|| {
+        Failure::new(Status::Internal, "om answered another question than was asked").into()
+    })
 }
 
 /// Makes a typed call to SCM.
 pub async fn call_scm<C: ScmCall>(scm: &dyn ScmService, request: C) -> Result<C::Reply, Failure> {
     let reply = scm.handle(request.into()).await?;
-    C::unwrap_reply(reply)
-        .ok_or_else(|| Failure::new(Status::Internal, "scm answered another question than was asked"))
+    C::unwrap_reply(reply).ok_or_else(|| {
+        Failure::new(Status::Internal, "scm answered another question than was asked")
+    })
 }
 
 /// Makes a typed call to a gateway.
@@ -121,7 +134,8 @@ pub async fn call_gateway<C: GatewayCall>(
     request: C,
 ) -> Result<C::Reply, CallError> {
     let reply = gateway.handle(request.into()).await?;
-    let other = || Failure::new(Status::Internal, "the gateway answered another question than was asked");
+    let other =
+        || Failure::new(Status::Internal, "the gateway answered another question than was asked");
     C::unwrap_reply(reply).ok_or_else(|| other().into())
 }
 
@@ -133,8 +147,8 @@ pub type DatanodeConnector =
 pub struct Datanodes {
     /// The datanodes in this process. Their addresses are ignored.
     local: RwLock<HashMap<DatanodeId, Arc<dyn DatanodeService>>>,
-    /// One stub per datanode, with the address for which it was made. If a datanode moves, its stub is
-    /// replaced.
+    /// One stub per datanode, with the address for which it was made. If a datanode moves, its stub
+    /// is replaced.
     remote: RwLock<HashMap<DatanodeId, Remote>>,
     connect: Box<DatanodeConnector>,
 }
@@ -153,7 +167,10 @@ impl Datanodes {
     /// Creates a set that can reach only datanodes in this process.
     pub fn local_only() -> Self {
         Self::new(Box::new(|datanode| {
-            Err(Failure::new(Status::Retry, format!("datanode {} cannot be reached from here", datanode.id)))
+            Err(Failure::new(
+                Status::Retry,
+                format!("datanode {} cannot be reached from here", datanode.id),
+            ))
         }))
     }
 
@@ -179,7 +196,8 @@ impl Datanodes {
         }
         let stub = (self.connect)(address)?;
         let remote = Remote { address: address.address.clone(), stub: stub.clone() };
-        // This replaces the stub for a former address, so there is never more than one per datanode.
+        // This replaces the stub for a former address, so there is never more than one per
+        // datanode.
         self.remote.write().insert(address.id, remote);
         Ok(stub)
     }
@@ -193,11 +211,19 @@ mod tests {
 
     #[async_trait]
     impl DatanodeService for Nobody {
-        async fn write_block(&self, _: WriteBlock, _: ChunkStream) -> Result<BlockReceipt, Failure> {
+        async fn write_block(
+            &self,
+            _: WriteBlock,
+            _: ChunkStream,
+        ) -> Result<BlockReceipt, Failure> {
             Err(Failure::new(Status::Retry, "nobody"))
         }
 
-        async fn write_small_block(&self, _: WriteBlock, _: ChunkRun) -> Result<BlockReceipt, Failure> {
+        async fn write_small_block(
+            &self,
+            _: WriteBlock,
+            _: ChunkRun,
+        ) -> Result<BlockReceipt, Failure> {
             Err(Failure::new(Status::Retry, "nobody"))
         }
 

@@ -1,17 +1,19 @@
-//! A gateway's session with OM. It numbers commands so that each takes effect only once, and it is renewed
-//! regularly.
+//! A gateway's session with OM. It numbers commands so that each takes effect only once, and it is
+//! renewed regularly.
 //!
-//! Every command gets the next sequence number and keeps it when it is repeated. So OM answers a repeat as it
-//! answered the first try. `acknowledged` tells OM which replies it may forget: all below the oldest command
-//! still in flight. A command whose caller went away counts as acknowledged, since nobody will repeat it.
+//! Every command gets the next sequence number and keeps it when it is repeated. So OM answers a
+//! repeat as it answered the first try. `acknowledged` tells OM which replies it may forget: all
+//! below the oldest command still in flight. A command whose caller went away counts as
+//! acknowledged, since nobody will repeat it.
 //!
-//! Repeating calls is the work of `failover`, through which a session talks to OM. The session itself repeats
-//! a command only if OM refused it because the session had ended; the command then runs in a new session. If
-//! an earlier try may have taken effect, `failover` returns `Unknown` instead, so that the command does not
-//! take effect twice.
+//! Repeating calls is the work of `failover`, through which a session talks to OM. The session
+//! itself repeats a command only if OM refused it because the session had ended; the command then
+//! runs in a new session. If an earlier try may have taken effect, `failover` returns `Unknown`
+//! instead, so that the command does not take effect twice.
 //!
 //! Invariants:
-//! * A number is used by only one command. Each session has its own numbers, also after it was reopened.
+//! * A number is used by only one command. Each session has its own numbers, also after it was
+//!   reopened.
 //!
 //! Not here: block ids on loan (see `loans`), who leads OM (see `failover`).
 
@@ -31,12 +33,12 @@ use crate::service::{CallError, OmService, call_om};
 
 /// How often the session is renewed. OM ends a session that has been silent for ten times as long.
 const RENEW_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a gateway that stops waits for OM to end its session: about as long as an election. OM ends a
-/// silent session itself later.
+/// How long a gateway that stops waits for OM to end its session: about as long as an election. OM
+/// ends a silent session itself later.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Stands for a session that OM could not open because its disk was full. Reads need no session. OM refuses
-/// the first command because this session has ended, and then a real one is opened.
+/// Stands for a session that OM could not open because its disk was full. Reads need no session. OM
+/// refuses the first command because this session has ended, and then a real one is opened.
 const NOT_OPENED: SessionId = SessionId(0);
 
 /// A gateway's session with OM.
@@ -65,8 +67,8 @@ impl Numbers {
 }
 
 impl Session {
-    /// Opens a session and renews it until it is dropped. `om` must find the leader and repeat calls itself,
-    /// as [`OmClient`](crate::failover::OmClient) does.
+    /// Opens a session and renews it until it is dropped. `om` must find the leader and repeat
+    /// calls itself, as [`OmClient`](crate::failover::OmClient) does.
     pub async fn open(om: Arc<dyn OmService>) -> Result<Arc<Self>, CallError> {
         Self::of_gateway(om, None).await
     }
@@ -84,7 +86,8 @@ impl Session {
             opened => opened?,
         };
         let numbers = Mutex::new(Numbers::of(id));
-        let session = Arc::new(Self { om, gateway, numbers, reopening: tokio::sync::Mutex::new(()) });
+        let session =
+            Arc::new(Self { om, gateway, numbers, reopening: tokio::sync::Mutex::new(()) });
         task::spawn(renew(Arc::downgrade(&session)));
         Ok(session)
     }
@@ -106,9 +109,13 @@ impl Session {
 
     /// Runs one command, which `make` builds from its context.
     ///
-    /// If OM has ended the session, a new one is opened and the command runs once more in it. A commit of
-    /// blocks is then refused with `NotOnLoan`, because the blocks were lent to the old session.
-    pub async fn command<C: OmCall>(&self, make: impl Fn(WriteContext) -> C) -> Result<C::Reply, CallError> {
+    /// If OM has ended the session, a new one is opened and the command runs once more in it. A
+    /// commit of blocks is then refused with `NotOnLoan`, because the blocks were lent to the old
+    /// session.
+    pub async fn command<C: OmCall>(
+        &self,
+        make: impl Fn(WriteContext) -> C,
+    ) -> Result<C::Reply, CallError> {
         match self.command_once(&make).await {
             Err((CallError::Rejected(Rejection::SessionEnded), ended)) => {
                 self.reopen(ended).await?;
@@ -171,7 +178,8 @@ impl<'s> Number<'s> {
 
     fn context(&self) -> WriteContext {
         let numbers = self.session.numbers.lock();
-        let acknowledged = if numbers.session == self.id { numbers.acknowledged() } else { self.sequence };
+        let acknowledged =
+            if numbers.session == self.id { numbers.acknowledged() } else { self.sequence };
         WriteContext { session: self.id, sequence: self.sequence, acknowledged }
     }
 }
@@ -186,7 +194,8 @@ impl Drop for Number<'_> {
 }
 
 async fn open_at(om: &dyn OmService, gateway: &Option<HostPort>) -> Result<SessionId, CallError> {
-    // The nonce identifies the new session, so that a repeat after a lost answer does not open a second one.
+    // The nonce identifies the new session, so that a repeat after a lost answer does not open a
+    // second one.
     call_om(om, OpenSession { nonce: wire::random::array(), gateway: gateway.clone() }).await
 }
 
@@ -221,7 +230,8 @@ mod tests {
     use super::*;
     use crate::failover::OmClient;
 
-    /// Answers the first few commands with `Unknown`, and refuses commands of the session that `ended` names.
+    /// Answers the first few commands with `Unknown`, and refuses commands of the session that
+    /// `ended` names.
     struct Moody {
         unknowns: AtomicU32,
         sessions: AtomicU32,
@@ -280,7 +290,8 @@ mod tests {
         let session = Session::open(OmClient::sole(om.clone())).await.unwrap();
         session.command(release).await.unwrap();
         session.command(release).await.unwrap();
-        let seen: Vec<(u64, u64)> = om.seen.lock().iter().map(|c| (c.sequence, c.acknowledged)).collect();
+        let seen: Vec<(u64, u64)> =
+            om.seen.lock().iter().map(|c| (c.sequence, c.acknowledged)).collect();
         assert_eq!(seen, [(1, 1), (1, 1), (1, 1), (2, 2)]);
     }
 

@@ -1,4 +1,5 @@
-//! The three services over HTTP on loopback: round trips, and all kinds of calls that must be refused.
+//! The three services over HTTP on loopback: round trips, and all kinds of calls that must be
+//! refused.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation ends the test")]
 
@@ -10,11 +11,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::failover::OmClient;
 use client::http::{
-    DatanodeStub, OmStub, ScmStub, Transport, TransportConfig, Verifier, datanode_router, om_router,
-    scm_router, serve,
+    DatanodeStub, OmStub, ScmStub, Transport, TransportConfig, Verifier, datanode_router,
+    om_router, scm_router, serve,
 };
 use client::service::{
-    CallError, ChunkStream, DatanodeService, OmService, ReplicaStream, ScmService, call_om, call_scm,
+    CallError, ChunkStream, DatanodeService, OmService, ReplicaStream, ScmService, call_om,
+    call_scm,
 };
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -80,7 +82,11 @@ struct FakeDatanode {
 
 #[async_trait]
 impl DatanodeService for FakeDatanode {
-    async fn write_block(&self, request: WriteBlock, mut body: ChunkStream) -> Result<BlockReceipt, Failure> {
+    async fn write_block(
+        &self,
+        request: WriteBlock,
+        mut body: ChunkStream,
+    ) -> Result<BlockReceipt, Failure> {
         if self.refuses {
             return Err(Failure::new(Status::Refused, "container 1 is closing"));
         }
@@ -99,7 +105,11 @@ impl DatanodeService for FakeDatanode {
         Ok(self.keep(request, runs))
     }
 
-    async fn write_small_block(&self, request: WriteBlock, body: ChunkRun) -> Result<BlockReceipt, Failure> {
+    async fn write_small_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkRun,
+    ) -> Result<BlockReceipt, Failure> {
         if self.refuses {
             return Err(Failure::new(Status::Refused, "container 1 is closing"));
         }
@@ -195,7 +205,14 @@ fn write_request(length: u64) -> WriteBlock {
 fn read_request(local: u64, length: u64) -> ReadBlock {
     let block = BlockId { container: ContainerId(1), local: LocalId(local) };
     let digest = BlockDigest::default();
-    ReadBlock { block, token: token(BlockOperation::Read), offset: 0, length, block_length: length, digest }
+    ReadBlock {
+        block,
+        token: token(BlockOperation::Read),
+        offset: 0,
+        length,
+        block_length: length,
+        digest,
+    }
 }
 
 /// Returns runs of several MiB in total. The last one is short.
@@ -307,7 +324,10 @@ async fn damaged_chunk_is_found_on_arrival() {
     sent[2].crcs[3] ^= 1;
     let length = total(&sent);
     let source = body(sent.iter().cloned().map(Ok).collect());
-    assert_eq!(datanode.write_block(write_request(length), source).await.unwrap_err().status, Status::Retry);
+    assert_eq!(
+        datanode.write_block(write_request(length), source).await.unwrap_err().status,
+        Status::Retry
+    );
     assert!(fake.block.lock().is_empty());
     // A datanode whose data does not match its CRC is damaged.
     *fake.block.lock() = sent;
@@ -326,7 +346,8 @@ async fn failing_source_never_passes_for_a_complete_block() {
     let server = Server::start(fake.clone()).await;
     let mut items: Vec<_> = runs().into_iter().map(Ok).collect();
     items.push(Err(Failure::new(Status::Invalid, "the client went away")));
-    // The length is not exact, so the datanode cannot use it to find out that the body was cut short.
+    // The length is not exact, so the datanode cannot use it to find out that the body was cut
+    // short.
     let request = WriteBlock { is_exact: false, ..write_request(64 << 20) };
     let failed = server.datanode().write_block(request, body(items)).await.unwrap_err();
     assert_eq!(failed, Failure::new(Status::Invalid, "the client went away"));
@@ -348,7 +369,8 @@ async fn abandoned_write_never_passes_for_a_complete_block() {
     let source = stream::iter(runs().into_iter().map(Ok)).chain(pause);
     let datanode = server.datanode();
     let request = WriteBlock { is_exact: false, ..write_request(64 << 20) };
-    let writing = tokio::spawn(async move { datanode.write_block(request, Box::pin(source)).await });
+    let writing =
+        tokio::spawn(async move { datanode.write_block(request, Box::pin(source)).await });
     at_pause.await.unwrap();
     writing.abort();
     assert_eq!(failure.await.unwrap().status, Status::Retry);
@@ -358,11 +380,13 @@ async fn abandoned_write_never_passes_for_a_complete_block() {
 
 #[tokio::test]
 async fn early_refusal_ends_an_endless_write() {
-    let server = Server::start(Arc::new(FakeDatanode { refuses: true, ..FakeDatanode::default() })).await;
+    let server =
+        Server::start(Arc::new(FakeDatanode { refuses: true, ..FakeDatanode::default() })).await;
     let datanode = server.datanode();
     for _ in 0..20 {
         let endless = stream::repeat_with(|| Ok(run(1, CHUNK_RUN_BYTES_MAX)));
-        let refused = datanode.write_block(write_request(256 << 20), Box::pin(endless)).await.unwrap_err();
+        let refused =
+            datanode.write_block(write_request(256 << 20), Box::pin(endless)).await.unwrap_err();
         assert_eq!(refused, Failure::new(Status::Refused, "container 1 is closing"));
     }
     server.stop().await;
@@ -370,7 +394,8 @@ async fn early_refusal_ends_an_endless_write() {
 
 #[tokio::test]
 async fn refusal_comes_before_a_byte_has_moved() {
-    let server = Server::start(Arc::new(FakeDatanode { refuses: true, ..FakeDatanode::default() })).await;
+    let server =
+        Server::start(Arc::new(FakeDatanode { refuses: true, ..FakeDatanode::default() })).await;
     let datanode = server.datanode();
     for is_exact in [true, false] {
         let source = stream::once(async { panic!("a refused block is not read") });
@@ -395,7 +420,11 @@ fn replica() -> Vec<Result<ReplicaPiece, Failure>> {
     for (local, runs) in (1..).map(LocalId).zip(blocks) {
         let crcs: Vec<u32> = runs.iter().flat_map(|run| run.crcs.clone()).collect();
         let (length, id) = (total(&runs), BlockId { container: ContainerId(1), local });
-        pieces.push(ReplicaPiece::Block { local, length, digest: BlockDigest::new(id, length, &crcs) });
+        pieces.push(ReplicaPiece::Block {
+            local,
+            length,
+            digest: BlockDigest::new(id, length, &crcs),
+        });
         pieces.extend(runs.into_iter().map(ReplicaPiece::Run));
     }
     pieces.push(ReplicaPiece::End);
@@ -412,7 +441,8 @@ async fn replica_arrives_as_it_was_sent() {
     let fake = Arc::new(FakeDatanode::default());
     *fake.replica.lock() = replica();
     let server = Server::start(fake).await;
-    let arrived: Vec<_> = server.datanode().fetch_replica(fetch_request(1)).await.unwrap().collect().await;
+    let arrived: Vec<_> =
+        server.datanode().fetch_replica(fetch_request(1)).await.unwrap().collect().await;
     assert_eq!(arrived, replica());
     let refused = server.datanode().fetch_replica(fetch_request(2)).await.err().unwrap();
     assert_eq!(refused, Failure::new(Status::Refused, "the replica is not sealed"));
@@ -425,15 +455,29 @@ async fn replica_that_is_not_what_it_says_never_comes_to_its_end() {
     let server = Server::start(fake.clone()).await;
     let block = |pieces: &mut Vec<Result<ReplicaPiece, Failure>>,
                  change: &dyn Fn(&mut u64, &mut BlockDigest)| {
-        let Ok(ReplicaPiece::Block { length, digest, .. }) = &mut pieces[1] else { panic!("a block") };
+        let Ok(ReplicaPiece::Block { length, digest, .. }) = &mut pieces[1] else {
+            panic!("a block")
+        };
         change(length, digest);
     };
     type Lie<'a> = (&'a str, Status, Box<dyn Fn(&mut Vec<Result<ReplicaPiece, Failure>>) + 'a>);
     let lies: [Lie; 9] = [
         ("digest", Status::Corrupt, Box::new(|pieces| block(pieces, &|_, digest| digest.0 ^= 1))),
-        ("block too long", Status::Invalid, Box::new(|pieces| block(pieces, &|length, _| *length -= 1))),
-        ("block too short", Status::Invalid, Box::new(|pieces| block(pieces, &|length, _| *length += 1))),
-        ("huge block", Status::Invalid, Box::new(|pieces| block(pieces, &|length, _| *length = 1 << 40))),
+        (
+            "block too long",
+            Status::Invalid,
+            Box::new(|pieces| block(pieces, &|length, _| *length -= 1)),
+        ),
+        (
+            "block too short",
+            Status::Invalid,
+            Box::new(|pieces| block(pieces, &|length, _| *length += 1)),
+        ),
+        (
+            "huge block",
+            Status::Invalid,
+            Box::new(|pieces| block(pieces, &|length, _| *length = 1 << 40)),
+        ),
         ("block missing", Status::Invalid, Box::new(|pieces| drop(pieces.drain(4..6)))),
         ("head missing", Status::Invalid, Box::new(|pieces| drop(pieces.remove(0)))),
         ("two heads", Status::Invalid, Box::new(|pieces| pieces.insert(1, pieces[0].clone()))),
@@ -517,7 +561,8 @@ async fn clock_that_is_off_is_named_with_what_to_do() {
     let peer = HostPort::from(listener.local_addr().unwrap());
     tokio::spawn(serve(listener, None, router, std::future::pending()));
     let om = OmStub::new(Transport::new(key(1)), peer);
-    let Err(CallError::Failed(failure)) = call_om(&om, OpenSession { nonce: [0; 16], gateway: None }).await
+    let Err(CallError::Failed(failure)) =
+        call_om(&om, OpenSession { nonce: [0; 16], gateway: None }).await
     else {
         panic!("refused")
     };
@@ -535,19 +580,21 @@ async fn idle_strangers_keep_no_node_out() {
     let soon = Duration::from_secs(5);
     let mut strangers = Vec::new();
     for _ in 0..STRANGERS {
-        // When the listener takes no more, the kernel keeps some connections, but it has no room for all
-        // either.
+        // When the listener takes no more, the kernel keeps some connections, but it has no room
+        // for all either.
         let connected = tokio::time::timeout(soon, TcpStream::connect(server.peer.as_str()));
         strangers.push(connected.await.expect("all places are taken").unwrap());
     }
     // One client is connected already, and one connects from the same address as the strangers.
     for om in [proven, server.om()] {
-        let called = tokio::time::timeout(soon, call_om(&om, OpenSession { nonce: [1; 16], gateway: None }));
+        let called =
+            tokio::time::timeout(soon, call_om(&om, OpenSession { nonce: [1; 16], gateway: None }));
         called.await.expect("it waits behind strangers").unwrap();
     }
     // The oldest strangers were closed to make room.
     let mut closed = [0; 1];
-    let read = tokio::time::timeout(soon, strangers[0].read(&mut closed)).await.expect("it is kept");
+    let read =
+        tokio::time::timeout(soon, strangers[0].read(&mut closed)).await.expect("it is kept");
     assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
     drop(strangers);
     server.stop().await;
@@ -557,7 +604,8 @@ async fn idle_strangers_keep_no_node_out() {
 async fn leader_is_found_beside_peers_that_are_gone_hang_or_lie() {
     let server = Server::start(Arc::default()).await;
     let refusing = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    // The kernel accepts connections here, but nobody reads from them, as if the process were stopped.
+    // The kernel accepts connections here, but nobody reads from them, as if the process were
+    // stopped.
     let hanging = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut peers = [
         HostPort::from(hanging.local_addr().unwrap()),
@@ -569,7 +617,10 @@ async fn leader_is_found_beside_peers_that_are_gone_hang_or_lie() {
     let transport = Transport::new(key(1));
     for _ in 0..peers.len() {
         let stub = |peer: &HostPort| {
-            (peer.clone(), Arc::new(OmStub::new(transport.clone(), peer.clone())) as Arc<dyn OmService>)
+            (
+                peer.clone(),
+                Arc::new(OmStub::new(transport.clone(), peer.clone())) as Arc<dyn OmService>,
+            )
         };
         let client = OmClient::new(peers.iter().map(stub).collect());
         for _ in 0..3 {
@@ -588,7 +639,8 @@ async fn error_in_mid_stream_reaches_the_reader() {
     let fake = Arc::new(FakeDatanode { breaks: true, ..FakeDatanode::default() });
     *fake.block.lock() = runs();
     let server = Server::start(fake).await;
-    let read: Vec<_> = server.datanode().read_block(read_request(1, 1)).await.unwrap().collect().await;
+    let read: Vec<_> =
+        server.datanode().read_block(read_request(1, 1)).await.unwrap().collect().await;
     assert_eq!(read.len(), 2);
     assert!(read[0].is_ok());
     assert_eq!(read[1], Err(Failure::new(Status::Corrupt, "chunk 16 is damaged")));
@@ -697,7 +749,9 @@ async fn captured_call() -> Vec<u8> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let om = OmStub::new(Transport::new(key(1)), listener.local_addr().unwrap().into());
     let calling =
-        tokio::spawn(async move { call_om(&om, OpenSession { nonce: [0; 16], gateway: None }).await });
+        tokio::spawn(
+            async move { call_om(&om, OpenSession { nonce: [0; 16], gateway: None }).await },
+        );
     let (mut stream, _) = listener.accept().await.unwrap();
     let bytes = read_request_bytes(&mut stream).await;
     drop(stream);
@@ -735,7 +789,8 @@ async fn oversized_messages_are_refused_on_both_sides() {
     let fits = signing_key_request(&"x".repeat(RPC_BYTES_MAX - 100));
     assert_eq!(call_om(&om, fits).await, Err(Failure::new(Status::DiskFull, "full").into()));
 
-    // A body that is announced as too long is refused before it is read, even from a caller with the key.
+    // A body that is announced as too long is refused before it is read, even from a caller with
+    // the key.
     let call = String::from_utf8_lossy(&captured_call().await).to_lowercase();
     let head = call.split("\r\n\r\n").next().unwrap();
     let lines = head.lines().filter(|line| !line.starts_with("content-length"));
@@ -755,7 +810,8 @@ async fn absent_peer_is_worth_a_retry() {
     let peer = HostPort::from(listener.local_addr().unwrap());
     drop(listener);
     let om = OmStub::new(Transport::new(key(1)), peer);
-    let Err(CallError::Failed(failure)) = call_om(&om, OpenSession { nonce: [0; 16], gateway: None }).await
+    let Err(CallError::Failed(failure)) =
+        call_om(&om, OpenSession { nonce: [0; 16], gateway: None }).await
     else {
         panic!("no peer")
     };

@@ -1,5 +1,5 @@
-//! Writes bodies of all sizes as blocks, reads them back, and checks that blocks that nobody commits are
-//! released.
+//! Writes bodies of all sizes as blocks, reads them back, and checks that blocks that nobody
+//! commits are released.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -27,9 +27,16 @@ async fn read(cluster: &Cluster, entries: &[BlockEntry], from: usize, to: usize)
 async fn bodies_of_all_sizes_come_back() {
     let cluster = Cluster::of(1).await;
     let block = BLOCK_MAX as usize;
-    for length in
-        [1, CHUNK_BYTES - 1, CHUNK_BYTES, 4 * CHUNK_BYTES, block - 1, block, block + 1, 2 * block + 70_000]
-    {
+    for length in [
+        1,
+        CHUNK_BYTES - 1,
+        CHUNK_BYTES,
+        4 * CHUNK_BYTES,
+        block - 1,
+        block,
+        block + 1,
+        2 * block + 70_000,
+    ] {
         let data = pattern(length);
         for known in [Some(length as u64), None] {
             for piece in [8192, 100_000, 1 << 20] {

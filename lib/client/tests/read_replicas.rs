@@ -46,8 +46,8 @@ impl Rig {
         to: usize,
         known: Option<Vec<DatanodeId>>,
     ) -> (Result<Vec<u8>, Failure>, Duration) {
-        let known =
-            known.unwrap_or_else(|| self.holders.iter().map(|at| self.cluster.nodes[*at].id).collect());
+        let known = known
+            .unwrap_or_else(|| self.holders.iter().map(|at| self.cluster.nodes[*at].id).collect());
         let started = tokio::time::Instant::now();
         let page = page_of(&self.entries, &known, u64::MAX);
         let outcome = self.cluster.read(&self.reader, page, from..to).await;
@@ -116,7 +116,10 @@ async fn all_gone_says_what_gives_most_hope() {
     let refuses = Mode::Refuses;
     for (modes, expected) in [
         ([Mode::Dead, refuses(Status::NotFound), refuses(Status::Corrupt)], Status::Retry),
-        ([refuses(Status::Corrupt), refuses(Status::NotFound), refuses(Status::NotFound)], Status::Corrupt),
+        (
+            [refuses(Status::Corrupt), refuses(Status::NotFound), refuses(Status::NotFound)],
+            Status::Corrupt,
+        ),
         ([refuses(Status::NotFound); 3], Status::NotFound),
         ([Mode::Hangs; 3], Status::Retry),
     ] {
@@ -174,11 +177,14 @@ impl wire::world::World for FakeWorld {
 const STARTED_MS: u64 = 1_767_322_645_678;
 const TOKEN_LIFE: Duration = Duration::from_millis(wire::limits::BLOCK_TOKEN_LIFE_MS);
 
-/// Reads a body of three blocks with tokens that expire. The first bytes are read at once, the rest after
-/// `pause`.
+/// Reads a body of three blocks with tokens that expire. The first bytes are read at once, the rest
+/// after `pause`.
 async fn read_after(pause: Duration, lives_no_more: bool) -> (Result<(), Failure>, Vec<usize>) {
     let started = tokio::time::Instant::now();
-    wire::world::install(Some(std::rc::Rc::new(FakeWorld { started, drawn: std::cell::Cell::new(0) })));
+    wire::world::install(Some(std::rc::Rc::new(FakeWorld {
+        started,
+        drawn: std::cell::Cell::new(0),
+    })));
     let cluster = Cluster::of(3).await;
     cluster.om.state.lock().lives_no_more = lives_no_more;
     let data = pattern(3 * cluster::BLOCK_MAX as usize - 5);
@@ -243,7 +249,8 @@ fn mode() -> impl Strategy<Value = Mode> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
-    /// A read returns exactly the requested bytes or an error. It returns the bytes if one replica works.
+    /// A read returns exactly the requested bytes or an error. It returns the bytes if one replica
+    /// works.
     #[test]
     fn exactly_the_range_or_an_error(
         modes in proptest::collection::vec(mode(), 3),

@@ -1,7 +1,8 @@
-//! Writes to three datanodes of which some hang, refuse, break off in the middle of a block or answer late.
+//! Writes to three datanodes of which some hang, refuse, break off in the middle of a block or
+//! answer late.
 //!
-//! In every case, a committed block is whole on every replica that SCM counts as VALID. And if only one
-//! datanode is gone, no write fails or takes three seconds.
+//! In every case, a committed block is whole on every replica that SCM counts as VALID. And if only
+//! one datanode is gone, no write fails or takes three seconds.
 
 mod cluster;
 
@@ -30,8 +31,8 @@ async fn one_of_three_gone_fails_nothing() {
     one_of_three_gone(true).await;
 }
 
-/// If `opens_pairs`, SCM opens containers on the two other nodes at once, so that nothing needs to be
-/// degraded.
+/// If `opens_pairs`, SCM opens containers on the two other nodes at once, so that nothing needs to
+/// be degraded.
 async fn one_of_three_gone(opens_pairs: bool) {
     for mode in [
         Mode::Hangs,
@@ -108,7 +109,9 @@ async fn long_body_in_a_pipeline_of_two_outlives_one_of_them() {
                 cluster.om.state.lock().out = [cluster.nodes[2].id].into();
                 cluster.nodes[2].set(mode);
                 let pushed = sink.push(rest).await;
-                pushed.unwrap_or_else(|failure| panic!("{mode:?} {is_known} {stop_after}: {failure}"));
+                pushed.unwrap_or_else(|failure| {
+                    panic!("{mode:?} {is_known} {stop_after}: {failure}")
+                });
                 let written = sink.finish().await.unwrap();
                 cluster.check(written.entries());
                 let bytes: u64 = written.entries().iter().map(|entry| entry.length).sum();
@@ -130,17 +133,21 @@ async fn long_body_begun_again_on_two_outlives_one_of_them() {
                 let data = pattern(LONG);
                 let mut sink = cluster.writer.begin(Three, is_known.then_some(data.len() as u64));
                 let mut rest = data.clone();
-                // This is in the middle of a block, if the first block is as long as it was when it began.
+                // This is in the middle of a block, if the first block is as long as it was when it
+                // began.
                 sink.push(rest.split_to(LONG / 2)).await.unwrap();
                 // The node is back, and one of the others fails.
                 cluster.nodes[2].set(Mode::Well);
                 cluster.om.state.lock().out = [cluster.nodes[1].id].into();
                 cluster.nodes[1].set(mode);
                 let pushed = sink.push(rest).await;
-                pushed.unwrap_or_else(|failure| panic!("{mode:?} {is_known} {dies_after}: {failure}"));
+                pushed.unwrap_or_else(|failure| {
+                    panic!("{mode:?} {is_known} {dies_after}: {failure}")
+                });
                 let written = sink.finish().await;
-                let written =
-                    written.unwrap_or_else(|failure| panic!("{mode:?} {is_known} {dies_after}: {failure}"));
+                let written = written.unwrap_or_else(|failure| {
+                    panic!("{mode:?} {is_known} {dies_after}: {failure}")
+                });
                 cluster.check(written.entries());
                 let bytes: u64 = written.entries().iter().map(|entry| entry.length).sum();
                 assert_eq!(bytes, data.len() as u64);
@@ -163,7 +170,11 @@ async fn body_that_is_here_goes_round_the_failed_node() {
             let (outcome, took) = cluster.put(Three, &pattern(length), is_known).await;
             let entries = outcome.unwrap();
             assert!(took < SECONDS(3));
-            assert_eq!(cluster.degrades(), 0, "three whole replicas elsewhere are better than two here");
+            assert_eq!(
+                cluster.degrades(),
+                0,
+                "three whole replicas elsewhere are better than two here"
+            );
             let holders = cluster.nodes.iter().filter(|node| node.has(&entries[0])).count();
             assert_eq!(holders, 3);
         }
@@ -232,7 +243,9 @@ async fn body_that_stands_still_blames_nobody() {
         };
         match outcome {
             Ok(()) => assert_eq!(length, BUFFERED, "its bytes were here still"),
-            Err(failure) => assert_eq!((length, failure.status), (LONG, Status::TooSlow), "{failure}"),
+            Err(failure) => {
+                assert_eq!((length, failure.status), (LONG, Status::TooSlow), "{failure}")
+            }
         }
         let entries = cluster.put(Three, &pattern(SMALL), true).await.0.unwrap();
         assert_eq!(entries[0].block.container, container, "its members are as good as before");
@@ -256,7 +269,9 @@ async fn block_that_its_container_did_not_wait_for_blames_nobody() {
         };
         match outcome {
             Ok(()) => assert!(length <= BUFFERED || !is_known, "its bytes were here still"),
-            Err(failure) => assert_eq!((length, failure.status), (LONG, Status::Retry), "{failure}"),
+            Err(failure) => {
+                assert_eq!((length, failure.status), (LONG, Status::Retry), "{failure}")
+            }
         }
         assert_eq!(cluster.degrades(), 0);
         // Neither that node nor the two whose writes were stopped with it are avoided.
@@ -281,7 +296,10 @@ async fn datanode_that_has_just_started_is_waited_for_and_never_left_out() {
         let (outcome, took) = cluster.put(Three, &data, is_known).await;
         let entries = outcome.unwrap_or_else(|failure| panic!("{length}: {failure}"));
         assert!(took < SECONDS(3), "{length}: {took:?}");
-        assert!(entries.iter().all(|entry| entry.block.container == container), "it need not be left");
+        assert!(
+            entries.iter().all(|entry| entry.block.container == container),
+            "it need not be left"
+        );
         assert_eq!(cluster.degrades(), 0);
     }
 }
@@ -289,7 +307,9 @@ async fn datanode_that_has_just_started_is_waited_for_and_never_left_out() {
 #[tokio::test(start_paused = true)]
 async fn pipeline_of_two_that_loses_one_is_left_even_if_another_takes_a_while() {
     for mode in [Mode::Dead, Mode::Hangs, Mode::DiesAfter(0)] {
-        for (length, is_known) in [(SMALL, true), (SMALL, false), (BUFFERED, true), (BUFFERED, false)] {
+        for (length, is_known) in
+            [(SMALL, true), (SMALL, false), (BUFFERED, true), (BUFFERED, false)]
+        {
             let cluster = Cluster::of(4).await;
             // Two nodes are away when the container is opened, so it has only two members.
             let away = [cluster.nodes[2].id, cluster.nodes[3].id];
@@ -316,8 +336,8 @@ async fn full_datanode_is_gone_round() {
     for (length, is_known) in bodies() {
         let cluster = Cluster::of(4).await;
         let data = pattern(length);
-        // OM does not know that the disk is full. Unless it is told, sooner or later it lends blocks on that
-        // node.
+        // OM does not know that the disk is full. Unless it is told, sooner or later it lends
+        // blocks on that node.
         cluster.nodes[0].set(Mode::Refuses(Status::DiskFull));
         for _ in 0..4 {
             let (outcome, took) = cluster.put(Three, &data, is_known).await;
@@ -385,7 +405,8 @@ async fn stalled_replica_holds_the_body_back() {
     let mut sink = cluster.writer.begin(Three, Some(LONG as u64));
     let started = tokio::time::Instant::now();
     let mut rest = pattern(LONG);
-    // Twenty runs take half a second each. The writer must have waited for all but those in the window.
+    // Twenty runs take half a second each. The writer must have waited for all but those in the
+    // window.
     sink.push(rest.split_to(20 * 256 * 1024)).await.unwrap();
     assert!(started.elapsed() >= Duration::from_millis(500 * 16), "{:?}", started.elapsed());
     assert_eq!(cluster.degrades(), 0);
@@ -400,7 +421,8 @@ async fn refused_degrade_means_elsewhere_or_try_again() {
         let data = pattern(length);
         let (outcome, _) = cluster.put(Three, &data, true).await;
         match outcome {
-            // Meanwhile SCM knows that the node is out, and has opened a container on the other two.
+            // Meanwhile SCM knows that the node is out, and has opened a container on the other
+            // two.
             Ok(_) => assert!(may_pass),
             Err(failure) => {
                 assert!(!may_pass, "{failure}");
@@ -446,7 +468,8 @@ async fn one_replica_goes_to_another_node() {
         for length in [SMALL, BUFFERED, LONG] {
             let cluster = Cluster::of(2).await;
             let (first, _) = cluster.put(One, &pattern(SMALL), true).await;
-            let node = cluster.nodes.iter().find(|node| node.has(&first.as_ref().unwrap()[0])).unwrap();
+            let node =
+                cluster.nodes.iter().find(|node| node.has(&first.as_ref().unwrap()[0])).unwrap();
             node.set(mode);
             let (outcome, took) = cluster.put(One, &pattern(length), true).await;
             outcome.unwrap_or_else(|failure| panic!("{mode:?} {length}: {failure}"));
@@ -468,7 +491,8 @@ async fn degrade_is_asked_once_for_all_writers() {
         assert!(took < SECONDS(3), "{took:?}");
     }
     let state = cluster.om.state.lock();
-    let containers: std::collections::BTreeSet<_> = state.degrades.iter().map(|(id, ..)| id).collect();
+    let containers: std::collections::BTreeSet<_> =
+        state.degrades.iter().map(|(id, ..)| id).collect();
     assert_eq!(containers.len(), state.degrades.len(), "{:?}", state.degrades);
 }
 
@@ -485,7 +509,8 @@ async fn degraded_container_takes_no_more() {
     }
     tokio::time::sleep(SECONDS(1)).await;
     let state = cluster.om.state.lock();
-    let returned = state.released.iter().filter(|block| block.container == degraded.container).count();
+    let returned =
+        state.released.iter().filter(|block| block.container == degraded.container).count();
     assert!(!state.released.contains(&degraded));
     let loan = usize::from(cluster::LOAN_IDS);
     assert_eq!(returned % loan, loan - 1, "all ids of the loans there but the one committed");
@@ -552,7 +577,8 @@ struct Put {
 }
 
 fn turns() -> impl Strategy<Value = Vec<Turn>> {
-    let turn = (0..8000u64, 0..5usize, mode()).prop_map(|(at_ms, node, mode)| Turn { at_ms, node, mode });
+    let turn =
+        (0..8000u64, 0..5usize, mode()).prop_map(|(at_ms, node, mode)| Turn { at_ms, node, mode });
     proptest::collection::vec(turn, 0..8)
 }
 
@@ -569,7 +595,8 @@ fn puts() -> impl Strategy<Value = Vec<Put>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
-    /// Whatever the nodes do, a committed block is whole on every replica that counts, also at the end.
+    /// Whatever the nodes do, a committed block is whole on every replica that counts, also at the
+    /// end.
     #[test]
     fn committed_blocks_are_on_every_valid_replica(count in 3..6usize, turns in turns(), puts in puts()) {
         on_paused_clock(async {
@@ -601,8 +628,8 @@ proptest! {
         });
     }
 
-    /// If one node of three fails in any way except by refusing, every write succeeds within three seconds. A
-    /// node that is only slow is waited for, up to two seconds per block.
+    /// If one node of three fails in any way except by refusing, every write succeeds within three
+    /// seconds. A node that is only slow is waited for, up to two seconds per block.
     #[test]
     fn one_bad_node_of_three_fails_nothing(
         node in 0..3usize,

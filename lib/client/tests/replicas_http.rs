@@ -1,4 +1,5 @@
-//! Writes over HTTP and with the real clock: what a stopped or refusing datanode does to real connections.
+//! Writes over HTTP and with the real clock: what a stopped or refusing datanode does to real
+//! connections.
 //!
 //! How long these writes take is tested in `replicas.rs`, with a simulated clock.
 
@@ -35,7 +36,8 @@ mod slow {
         join_all(cases).await;
     }
 
-    /// A refusal may arrive while the body is being sent. All bytes sent by then must still be in memory.
+    /// A refusal may arrive while the body is being sent. All bytes sent by then must still be in
+    /// memory.
     #[tokio::test]
     async fn refusal_reaches_the_writer_of_a_long_body_in_time() {
         for round in 0..8 {

@@ -11,7 +11,8 @@ use client::http::tls::{Tls, TlsFiles};
 use client::http::{OmStub, Transport, TransportConfig, Verifier, om_router, serve};
 use client::service::{CallError, OmService, call_om};
 use rcgen::{
-    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, date_time_ymd,
+    BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    date_time_ymd,
 };
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -103,9 +104,13 @@ async fn start(tls: Option<Arc<Tls>>) -> (HostPort, Arc<Counting>) {
 }
 
 async fn call(peer: &HostPort, tls: Option<Arc<Tls>>) -> Result<SessionId, Failure> {
-    let transport = Transport::of_node(TransportConfig { tls, ..TransportConfig::new(key(), "gw1") });
-    let outcome =
-        call_om(&OmStub::new(transport, peer.clone()), OpenSession { nonce: [0; 16], gateway: None }).await;
+    let transport =
+        Transport::of_node(TransportConfig { tls, ..TransportConfig::new(key(), "gw1") });
+    let outcome = call_om(
+        &OmStub::new(transport, peer.clone()),
+        OpenSession { nonce: [0; 16], gateway: None },
+    )
+    .await;
     outcome.map_err(|error| match error {
         CallError::Failed(failure) => failure,
         CallError::Rejected(rejection) => panic!("{rejection}"),
@@ -138,9 +143,11 @@ async fn strangers_are_turned_away_on_both_sides() {
     let mixed = TempDir::new().unwrap();
     other.sign(mixed.path(), "gw1", false);
     let mixed = Tls::open(files(mixed.path(), Some(authority.path()))).unwrap();
-    for (what, caller) in
-        [("another authority", half), ("an untrusted certificate", mixed), ("expired", expired.clone())]
-    {
+    for (what, caller) in [
+        ("another authority", half),
+        ("an untrusted certificate", mixed),
+        ("expired", expired.clone()),
+    ] {
         let failure = call(&peer, Some(caller)).await.unwrap_err();
         assert_eq!(failure.status, Status::Denied, "{what}: {failure}");
         assert!(failure.message.contains("authority"), "{failure}");
@@ -150,7 +157,8 @@ async fn strangers_are_turned_away_on_both_sides() {
     assert_eq!(om.0.load(Ordering::SeqCst), 0);
 
     let (_misnamed, misnamed) = authority.node("om2");
-    for (what, server) in [("another name", misnamed), ("another authority", stranger), ("expired", expired)]
+    for (what, server) in
+        [("another name", misnamed), ("another authority", stranger), ("expired", expired)]
     {
         let (peer, om) = start(Some(server)).await;
         let failure = call(&peer, Some(caller.clone())).await.unwrap_err();
@@ -171,7 +179,8 @@ async fn connect(
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(authority.path()).unwrap()).unwrap();
     let builder = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+    let builder =
+        builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
     let connector = TlsConnector::from(Arc::new(builder.with_no_client_auth()));
     let stream = TcpStream::connect(peer.as_str()).await.unwrap();
     connector.connect(ServerName::try_from("localhost").unwrap(), stream).await
@@ -180,7 +189,9 @@ async fn connect(
 async fn ask(authority: &Authority, peer: &HostPort) -> std::io::Result<String> {
     let mut stream = connect(authority, peer).await?;
     stream
-        .write_all(b"POST /om/v1 HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
+        .write_all(
+            b"POST /om/v1 HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
+        )
         .await?;
     let mut answer = [0; 12];
     stream.read_exact(&mut answer).await?;

@@ -1,7 +1,8 @@
 //! Measures how many commands per second one voter takes, and how much CPU time each of them costs.
 //!
-//! `cargo run --release -p consensus --example propose [DIR] [IN_FLIGHT] [SECONDS]`: 64 proposers by default. Each
-//! waits for its reply before it proposes again. A command of 200 bytes puts three rows. Prints one line per run.
+//! `cargo run --release -p consensus --example propose [DIR] [IN_FLIGHT] [SECONDS]`: 64 proposers
+//! by default. Each waits for its reply before it proposes again. A command of 200 bytes puts three
+//! rows. Prints one line per run.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ impl StateMachine for ThreeRows {
 /// Returns the user and system time of this process in ticks of 10 ms.
 fn cpu_ticks() -> u64 {
     let stat = std::fs::read_to_string("/proc/self/stat").expect("Linux tells a process its times");
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
+    let fields: Vec<&str> =
+        stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     fields[11..13].iter().map(|field| field.parse::<u64>().expect("times are numbers")).sum()
 }
 
@@ -65,9 +67,13 @@ async fn propose_until(
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
     let mut arguments = std::env::args().skip(1);
-    let dir = arguments.next().map_or_else(|| std::env::temp_dir().join("ferrozone-propose"), PathBuf::from);
-    let in_flight: u64 = arguments.next().map_or(64, |text| text.parse().expect("IN_FLIGHT is a number"));
-    let seconds: u64 = arguments.next().map_or(10, |text| text.parse().expect("SECONDS is a number"));
+    let dir = arguments
+        .next()
+        .map_or_else(|| std::env::temp_dir().join("ferrozone-propose"), PathBuf::from);
+    let in_flight: u64 =
+        arguments.next().map_or(64, |text| text.parse().expect("IN_FLIGHT is a number"));
+    let seconds: u64 =
+        arguments.next().map_or(10, |text| text.parse().expect("SECONDS is a number"));
     let disk = consensus::directory(&dir).expect("the directory opens");
     let config = GroupConfig::new("bench", disk, uuid::Uuid::from_u128(1));
     let group = Group::open(config, ThreeRows).expect("the directory opens");
@@ -78,7 +84,13 @@ async fn main() {
     let end = started + seconds * 1_000_000_000;
     let tasks: Vec<_> = (0..in_flight)
         .map(|proposer| {
-            tokio::spawn(propose_until(group.clone(), proposer, end, Arc::clone(&done), Arc::clone(&slowest)))
+            tokio::spawn(propose_until(
+                group.clone(),
+                proposer,
+                end,
+                Arc::clone(&done),
+                Arc::clone(&slowest),
+            ))
         })
         .collect();
     for task in tasks {

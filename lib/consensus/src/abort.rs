@@ -1,8 +1,8 @@
 //! Ends the process when it would be wrong to continue.
 //!
-//! After a failed write or sync it is unknown which bytes are on the disk, and raft-rs panics when its invariants are
-//! broken. In both cases it is right to replay what is durable. If only the thread ended, the server would stay up and
-//! answer nothing.
+//! After a failed write or sync it is unknown which bytes are on the disk, and raft-rs panics when
+//! its invariants are broken. In both cases it is right to replay what is durable. If only the
+//! thread ended, the server would stay up and answer nothing.
 
 pub(crate) use platform::abort::AbortOnPanic;
 use platform::disk::DiskIo;
@@ -11,16 +11,18 @@ use platform::disk::DiskIo;
 pub(crate) fn condemn(group: &str, disk: &dyn DiskIo, why: &str) -> ! {
     tracing::error!(
         group,
-        "{why}: this replica ends and is not opened again; remove it from its group, delete its directory, and let the node \
-         join under a new raft id"
+        "{why}: this replica ends and is not opened again; remove it from its group, delete its \
+         directory, and let the node join under a new raft id"
     );
     if let Err(error) = crate::unsound::mark(disk, why) {
-        tracing::error!(group, %error, "that it is not to be opened again cannot be noted: do not start it");
+        tracing::error!(group, %error, "that it is not to be opened again cannot be noted: do \
+                                        not start it");
     }
     platform::abort::abort(&format!("{group}: {why}"))
 }
 
-/// Logs the reason and aborts. No destructor runs, because a clean close after an error would write an unknown state.
+/// Logs the reason and aborts. No destructor runs, because a clean close after an error would write
+/// an unknown state.
 pub(crate) fn fatal(group: &str, what: &str, error: &dyn std::error::Error) -> ! {
     let mut causes = String::new();
     let mut cause = Some(error);

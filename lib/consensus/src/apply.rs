@@ -1,15 +1,19 @@
-//! The apply thread: turns committed entries into rows, answers their proposers, and makes the state durable.
+//! The apply thread: turns committed entries into rows, answers their proposers, and makes the
+//! state durable.
 //!
-//! All waiting batches are merged into one redb transaction, which costs more than the rows in it. It is not durable,
-//! because the log already is. A **checkpoint** makes all transactions durable, on this thread, so that the raft thread
-//! never waits for it. It is due after so many rows that it takes about 20 ms, or more if checkpoints would take a good
-//! part of the time, after `checkpoint_interval`, and when the log wants to recycle a segment.
+//! All waiting batches are merged into one redb transaction, which costs more than the rows in it.
+//! It is not durable, because the log already is. A **checkpoint** makes all transactions durable,
+//! on this thread, so that the raft thread never waits for it. It is due after so many rows that it
+//! takes about 20 ms, or more if checkpoints would take a good part of the time, after
+//! `checkpoint_interval`, and when the log wants to recycle a segment.
 //!
-//! A corrupt row under a sole voter fails the commands that need it and no others. Replicas with peers stop instead and
-//! are rebuilt, because two replicas that answer differently are worse than a missing one.
+//! A corrupt row under a sole voter fails the commands that need it and no others. Replicas with
+//! peers stop instead and are rebuilt, because two replicas that answer differently are worse than
+//! a missing one.
 //!
 //! Invariants:
-//! * A reply leaves after its batch is committed and the shared view has expired. So its receiver can read the write.
+//! * A reply leaves after its batch is committed and the shared view has expired. So its receiver
+//!   can read the write.
 //! * The applied index, its term, the state hash and the rows change in one transaction.
 //!
 //! Not here: durability of entries (see `driver`).
@@ -34,7 +38,8 @@ use crate::state::snapshot::ReceivedSnapshot;
 use crate::state::{Progress, StateFile, put_progress};
 use crate::store::WriteBatch;
 
-/// The maximum number of entries in one transaction. It bounds the dirty pages and how long the replies wait.
+/// The maximum number of entries in one transaction. It bounds the dirty pages and how long the
+/// replies wait.
 const TRANSACTION_ENTRIES_MAX: usize = 4096;
 
 /// The maximum number of command bytes in one transaction.
@@ -43,17 +48,21 @@ const TRANSACTION_BYTES_MAX: u64 = 8 << 20;
 /// Bytes of log after which a checkpoint is due. They bound what a start has to replay.
 const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
 
-/// After a checkpoint that took longer than this, the next one comes sooner, so that the longest stays under 25 ms.
+/// After a checkpoint that took longer than this, the next one comes sooner, so that the longest
+/// stays under 25 ms.
 const CHECKPOINT_LONG_NS: u64 = 20_000_000;
 
-/// After a checkpoint shorter than this, the next one comes later: each rewrites branches and allocator state.
+/// After a checkpoint shorter than this, the next one comes later: each rewrites branches and
+/// allocator state.
 const CHECKPOINT_SHORT_NS: u64 = 10_000_000;
 
-/// If checkpoints take more than one part in this many of the time, they come later, however long each one is. Pages
-/// that several batches change are written with every checkpoint, so on a slow disk only fewer checkpoints help.
+/// If checkpoints take more than one part in this many of the time, they come later, however long
+/// each one is. Pages that several batches change are written with every checkpoint, so on a slow
+/// disk only fewer checkpoints help.
 const CHECKPOINT_SHARE: u64 = 8;
 
-/// The minimum that the rows between checkpoints are adapted to. On a slow disk even an empty checkpoint takes long.
+/// The minimum that the rows between checkpoints are adapted to. On a slow disk even an empty
+/// checkpoint takes long.
 const CHECKPOINT_ROWS_MIN: u64 = 4096;
 
 /// Committed entries with the replies that wait for them, both by ascending index.
@@ -125,7 +134,8 @@ impl<M: StateMachine> Applier<M> {
                     merged.changes.extend(batch.changes);
                 }
                 ApplyInput::Install(received) => {
-                    // The snapshot contains the entries before it, but their proposers may wait for an answer.
+                    // The snapshot contains the entries before it, but their proposers may wait for
+                    // an answer.
                     self.apply_batch(std::mem::replace(&mut merged, Batch::empty()));
                     bytes = 0;
                     self.install(*received);
@@ -151,7 +161,8 @@ impl<M: StateMachine> Applier<M> {
         ControlFlow::Continue(())
     }
 
-    /// Applies a batch in pieces, which end at the indices where all replicas note their state hash.
+    /// Applies a batch in pieces, which end at the indices where all replicas note their state
+    /// hash.
     fn apply_batch(&mut self, batch: Batch<M::Reply>) {
         let Batch { entries, mut replies, changes } = batch;
         self.changes.extend(changes);
@@ -178,7 +189,9 @@ impl<M: StateMachine> Applier<M> {
             Ok(outcomes) => outcomes,
             Err(StoreError::Corrupt { .. }) if self.is_sole_voter() => self.apply_singly(entries),
             // A replay would meet the corrupt row again, and the other replicas have it.
-            Err(error @ StoreError::Corrupt { .. }) if self.progress.conf_state.voters.len() > 1 => {
+            Err(error @ StoreError::Corrupt { .. })
+                if self.progress.conf_state.voters.len() > 1 =>
+            {
                 self.shared.condemn(&format!("cannot apply an entry: {error}"));
             }
             Err(error) => fatal(&self.shared.name, "cannot apply", &error),
@@ -196,7 +209,8 @@ impl<M: StateMachine> Applier<M> {
             .beside_damage(self.state.database().health());
         let mut outcomes = Vec::with_capacity(entries.len());
         for entry in entries {
-            // The entry that raft logs at the start of a term is not a command, nor is a change of membership.
+            // The entry that raft logs at the start of a term is not a command, nor is a change of
+            // membership.
             if entry.data.is_empty() || entry.get_entry_type() != EntryType::EntryNormal {
                 outcomes.push(Err(ProposeError::Unknown));
                 continue;
@@ -249,7 +263,8 @@ impl<M: StateMachine> Applier<M> {
         Ok(())
     }
 
-    /// Applies each entry on its own after a batch met a corrupt row, so that only the entries that need the row fail.
+    /// Applies each entry on its own after a batch met a corrupt row, so that only the entries that
+    /// need the row fail.
     fn apply_singly(&mut self, entries: &[RaftEntry]) -> Vec<Outcome<M::Reply>> {
         self.reset_machine();
         entries.iter().map(|entry| self.apply_alone(entry)).collect()
@@ -262,7 +277,8 @@ impl<M: StateMachine> Applier<M> {
             Err(StoreError::Corrupt { table, row_key }) => {
                 self.reset_machine();
                 let state_hash = self.progress.state_hash;
-                let skipped = self.state.begin().and_then(|txn| self.finish(txn, alone, state_hash, 0));
+                let skipped =
+                    self.state.begin().and_then(|txn| self.finish(txn, alone, state_hash, 0));
                 if let Err(error) = skipped {
                     fatal(&self.shared.name, "cannot note progress", &error);
                 }
@@ -333,8 +349,8 @@ impl<M: StateMachine> Applier<M> {
         self.wake_raft();
     }
 
-    /// Continues from the rows of a snapshot. This first renames the file, so after an error there is no state to
-    /// continue with.
+    /// Continues from the rows of a snapshot. This first renames the file, so after an error there
+    /// is no state to continue with.
     fn install(&mut self, received: ReceivedSnapshot) {
         match received.install() {
             Ok((state, progress)) => (self.state, self.progress) = (state, progress),
@@ -379,7 +395,11 @@ impl<R> Batch<R> {
     }
 }
 
-fn answer<R>(entries: &[RaftEntry], outcomes: Vec<Outcome<R>>, mut replies: VecDeque<(u64, Reply<R>)>) {
+fn answer<R>(
+    entries: &[RaftEntry],
+    outcomes: Vec<Outcome<R>>,
+    mut replies: VecDeque<(u64, Reply<R>)>,
+) {
     for (entry, outcome) in entries.iter().zip(outcomes) {
         if replies.front().is_some_and(|(index, _)| *index == entry.index)
             && let Some((_, reply)) = replies.pop_front()
@@ -426,7 +446,8 @@ impl Pace {
             || self.since_ns.is_some_and(|since| now_ns >= since + self.interval_ns)
     }
 
-    /// Starts the next round. Its length depends on how long the checkpoint took that began at `started_ns`.
+    /// Starts the next round. Its length depends on how long the checkpoint took that began at
+    /// `started_ns`.
     fn adapt(&mut self, took_ns: u64, started_ns: u64) {
         let worked_ns = self.since_ns.map_or(0, |since| started_ns.saturating_sub(since));
         let came_by_rows = self.rows >= self.rows_due;
@@ -434,9 +455,10 @@ impl Pace {
         if came_by_rows && share(CHECKPOINT_SHARE) {
             self.rows_due = self.rows_due.saturating_mul(2).min(CHECKPOINT_ROWS_MAX);
         } else if took_ns > CHECKPOINT_LONG_NS && !share(2 * CHECKPOINT_SHARE) {
-            // In proportion, because most of a long one is writing pages, but at most by half: one sync may be slow.
-            let shorter =
-                (self.rows_due as u128 * u128::from(CHECKPOINT_LONG_NS) / u128::from(took_ns)) as u64;
+            // In proportion, because most of a long one is writing pages, but at most by half: one
+            // sync may be slow.
+            let shorter = (self.rows_due as u128 * u128::from(CHECKPOINT_LONG_NS)
+                / u128::from(took_ns)) as u64;
             self.rows_due = shorter.max(self.rows_due / 2).max(self.rows_min);
         } else if took_ns < CHECKPOINT_SHORT_NS && came_by_rows {
             self.rows_due = (self.rows_due + self.rows_due / 4 + 1).min(CHECKPOINT_ROWS_MAX);
@@ -500,7 +522,8 @@ mod tests {
         pace.note_rows(10_000, 0);
         pace.adapt(400_000_000, SECOND);
         assert_eq!(pace.rows_due, 20_000);
-        // It is long but does not take too much of the time. The pace stays as it is, so that it does not swing.
+        // It is long but does not take too much of the time. The pace stays as it is, so that it
+        // does not swing.
         pace.note_rows(20_000, 0);
         pace.adapt(400_000_000, 4 * SECOND);
         assert_eq!(pace.rows_due, 20_000);

@@ -5,15 +5,17 @@
 //!  length u32 | the snapshot's head | the snapshot's rows and end
 //! ```
 //!
-//! The manifest is a MessagePack array: group, time in ms. The rest is a snapshot stream (`docs/formats/state.md`). So
-//! a backup is checked like any replica's rows: each by its checksum, all by number and hash.
+//! The manifest is a MessagePack array: group, time in ms. The rest is a snapshot stream
+//! (`docs/formats/state.md`). So a backup is checked like any replica's rows: each by its checksum,
+//! all by number and hash.
 //!
-//! A backup is restored when a group is lost. It becomes the directory of one voter, under a raft id that the group
-//! never had (a group of one process keeps its id). All members that the backup names become former members, so that
-//! packets of one that still runs are refused. More voters join as usual.
+//! A backup is restored when a group is lost. It becomes the directory of one voter, under a raft
+//! id that the group never had (a group of one process keeps its id). All members that the backup
+//! names become former members, so that packets of one that still runs are refused. More voters
+//! join as usual.
 //!
-//! The group forgets what it did after the backup, but its callers may remember it. So neither indexes nor the service's
-//! counts of changes ([`StateMachine::restored`]) may repeat.
+//! The group forgets what it did after the backup, but its callers may remember it. So neither
+//! indexes nor the service's counts of changes ([`StateMachine::restored`]) may repeat.
 //!
 //! Invariants:
 //! * A restore makes a complete directory or none.
@@ -53,8 +55,9 @@ const MAGIC: &[u8; 8] = b"FZBACKUP";
 /// Magic, version and length of the manifest.
 const PREFIX_SIZE: usize = 16;
 
-/// Maximum number of entries that a group logs per millisecond, on average. Services name things by the index of an entry,
-/// such as sessions. So a restored group continues above all indexes that the lost one may have reached.
+/// Maximum number of entries that a group logs per millisecond, on average. Services name things by
+/// the index of an entry, such as sessions. So a restored group continues above all indexes that
+/// the lost one may have reached.
 const ENTRIES_PER_MS: u64 = 32;
 
 /// The maximum bytes of a manifest, which holds a name and numbers.
@@ -84,7 +87,8 @@ pub struct BackupInfo {
     pub members: Vec<Member>,
 }
 
-/// A backup that is being read. It holds a view, so it must not take too long (see [`SnapshotError::Outgrown`]).
+/// A backup that is being read. It holds a view, so it must not take too long (see
+/// [`SnapshotError::Outgrown`]).
 pub struct Backup {
     info: BackupInfo,
     /// What precedes the rows, until it is handed out.
@@ -109,7 +113,8 @@ impl Backup {
     /// Returns the next bytes of the file, or `None` after the last. Blocking.
     ///
     /// # Errors
-    /// If the rows cannot be read, or do not fit their hash. What was written so far is then not a backup.
+    /// If the rows cannot be read, or do not fit their hash. What was written so far is then not a
+    /// backup.
     pub fn next_piece(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         match self.preface.take() {
             Some(preface) => Ok(Some(preface)),
@@ -138,8 +143,8 @@ impl Backup {
     }
 }
 
-/// Makes the directory of a sole voter from a backup. `config` names the group, its fresh directory, and a raft id and
-/// an incarnation that the group never had. Blocking.
+/// Makes the directory of a sole voter from a backup. `config` names the group, its fresh
+/// directory, and a raft id and an incarnation that the group never had. Blocking.
 ///
 /// # Errors
 /// Says what the operator can do. The directory is then as fresh as before.
@@ -158,7 +163,10 @@ pub fn restore<M: StateMachine>(
     let was_alone = head.conf_state.voters == [me.raft_id] && head.members.len() <= 1;
     let is_alone = config.member.is_none() && config.voters.is_empty() && !config.join && was_alone;
     let is_taken = head.former.contains(&me.raft_id)
-        || head.members.iter().any(|old| old.raft_id == me.raft_id || old.incarnation == me.incarnation);
+        || head
+            .members
+            .iter()
+            .any(|old| old.raft_id == me.raft_id || old.incarnation == me.incarnation);
     if is_taken && !is_alone {
         return Err(RestoreError::Taken { raft_id: me.raft_id });
     }
@@ -166,7 +174,8 @@ pub fn restore<M: StateMachine>(
     let gone = head.members.iter().map(|old| old.raft_id).filter(|raft_id| *raft_id != me.raft_id);
     head.former.extend(gone);
     head.members = vec![me];
-    head.applied_index = head.applied_index.max(wire::clock::now_ms().saturating_mul(ENTRIES_PER_MS));
+    head.applied_index =
+        head.applied_index.max(wire::clock::now_ms().saturating_mul(ENTRIES_PER_MS));
     let replica = Replica::lock(&config.disk)?;
     if replica.exists()? {
         return Err(RestoreError::NotEmpty { dir: PathBuf::from(config.disk.name()) });
@@ -175,7 +184,8 @@ pub fn restore<M: StateMachine>(
     Ok(info)
 }
 
-/// Writes the files of a restored replica. Its log is empty. The first start resets it, because the state has the mark.
+/// Writes the files of a restored replica. Its log is empty. The first start resets it, because the
+/// state has the mark.
 fn fill<M: StateMachine>(
     config: &GroupConfig,
     head: SnapshotHead,
@@ -214,8 +224,9 @@ fn encode_preface(manifest: &Manifest, head: &[u8]) -> Bytes {
 
 fn read_preface(file: &mut dyn Read) -> Result<(Manifest, SnapshotHead), RestoreError> {
     let mut checked = read_exactly(file, PREFIX_SIZE)?;
-    let word =
-        |at: usize, bytes: &[u8]| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
+    let word = |at: usize, bytes: &[u8]| {
+        u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))
+    };
     if !checked.starts_with(MAGIC) {
         return Err(RestoreError::NoBackup);
     }
@@ -231,7 +242,8 @@ fn read_preface(file: &mut dyn Read) -> Result<(Manifest, SnapshotHead), Restore
     if crc_fast::crc32_iscsi(&checked) != word(0, &crc) {
         return Err(RestoreError::NoBackup);
     }
-    let manifest = message_pack::decode(&checked[PREFIX_SIZE..]).map_err(|_| RestoreError::NoBackup)?;
+    let manifest =
+        message_pack::decode(&checked[PREFIX_SIZE..]).map_err(|_| RestoreError::NoBackup)?;
     let length = word(0, &read_exactly(file, 4)?) as usize;
     if length > SNAPSHOT_HEAD_BYTES_MAX {
         return Err(RestoreError::NoBackup);
@@ -244,7 +256,9 @@ fn read_exactly(file: &mut dyn Read, length: usize) -> Result<Vec<u8>, RestoreEr
     let mut bytes = vec![0; length];
     match file.read_exact(&mut bytes) {
         Ok(()) => Ok(bytes),
-        Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Err(RestoreError::NoBackup),
+        Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
+            Err(RestoreError::NoBackup)
+        }
         Err(error) => Err(error.into()),
     }
 }

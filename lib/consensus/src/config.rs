@@ -25,8 +25,9 @@ const BATCH_BYTES_MAX: u64 = 4 << 20;
 /// Allowed bytes of a segment. It holds its header and some commands, and its offsets are 32-bit.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=1 << 30;
 
-/// Entries kept for peers that are behind. A busy group logs as many while one of its replicas restarts: a minute or
-/// two at 1,000 commands a second, some 50 MiB. A peer that was away for longer gets a snapshot.
+/// Entries kept for peers that are behind. A busy group logs as many while one of its replicas
+/// restarts: a minute or two at 1,000 commands a second, some 50 MiB. A peer that was away for
+/// longer gets a snapshot.
 const LOG_KEEP_ENTRIES: u64 = 100_000;
 
 /// How a group is opened.
@@ -40,39 +41,48 @@ pub struct GroupConfig {
     pub cluster_id: Uuid,
     /// This replica's raft id, 1 for the sole voter. Never 0.
     pub raft_id: u64,
-    /// Size of new log segments, 16 KiB to 1 GiB. At least two exist, filled with zeros. Default 64 MiB.
+    /// Size of new log segments, 16 KiB to 1 GiB. At least two exist, filled with zeros. Default 64
+    /// MiB.
     pub log_segment_bytes: u64,
     /// Memory that redb may use for reads and unwritten pages. Default 32 MiB.
     pub cache_bytes: usize,
-    /// The limit for commands under way. More are [`Overloaded`](crate::ProposeError::Overloaded). Default 4,096.
+    /// The limit for commands under way. More are [`Overloaded`](crate::ProposeError::Overloaded).
+    /// Default 4,096.
     pub proposals_max: usize,
-    /// The maximum size of a command: up to a quarter of a segment and [`COMMAND_BYTES_MAX`], which is the default.
+    /// The maximum size of a command: up to a quarter of a segment and [`COMMAND_BYTES_MAX`], which
+    /// is the default.
     pub command_bytes_max: usize,
-    /// The maximum time between checkpoints while commands come. It bounds the replay at a start. Default 5 s.
+    /// The maximum time between checkpoints while commands come. It bounds the replay at a start.
+    /// Default 5 s.
     pub checkpoint_interval: Duration,
-    /// Rows between the first checkpoints, later adapted so that a checkpoint takes about 20 ms. Default 16,384.
+    /// Rows between the first checkpoints, later adapted so that a checkpoint takes about 20 ms.
+    /// Default 16,384.
     pub checkpoint_rows: u64,
     /// With less free space than this, only commands that free space pass. Default 64 MiB.
     pub disk_free_min_bytes: u64,
-    /// Space kept in a file for commands that free space, once nothing else is left. It should be at least
-    /// `cache_bytes`, because that much may be unwritten. Default 32 MiB.
+    /// Space kept in a file for commands that free space, once nothing else is left. It should be
+    /// at least `cache_bytes`, because that much may be unwritten. Default 32 MiB.
     pub reserve_bytes: u64,
     /// This replica's incarnation: drawn when its directory is made, the same at every start.
     pub incarnation: Uuid,
-    /// This replica as others see it. If absent, the entry in `voters` with its raft id. Else no peer can reach it.
+    /// This replica as others see it. If absent, the entry in `voters` with its raft id. Else no
+    /// peer can reach it.
     pub member: Option<Member>,
-    /// The first voters of a group whose directories are fresh, this replica among them. If empty, it is the only one.
+    /// The first voters of a group whose directories are fresh, this replica among them. If empty,
+    /// it is the only one.
     pub voters: Vec<Member>,
     /// A fresh directory waits to be added to an existing group.
     pub join: bool,
     /// The way to peers. `None` if there are none.
     pub transport: Option<Arc<dyn PeerTransport>>,
-    /// The length of a tick: a heartbeat every tick, an election after ten to twenty. If it is zero, time passes only
-    /// by [`Group::tick`](crate::Group::tick). Default 100 ms.
+    /// The length of a tick: a heartbeat every tick, an election after ten to twenty. If it is
+    /// zero, time passes only by [`Group::tick`](crate::Group::tick). Default 100 ms.
     pub tick: Duration,
-    /// The number of entries between two comparisons of the replicas' state. The same everywhere. Default 10,000.
+    /// The number of entries between two comparisons of the replicas' state. The same everywhere.
+    /// Default 10,000.
     pub state_hash_entries: u64,
-    /// Where it is noted that this replica has lived, so that it never begins anew. `None` for nowhere.
+    /// Where it is noted that this replica has lived, so that it never begins anew. `None` for
+    /// nowhere.
     pub marker: Option<Marker>,
     /// Entries that stay in the log for peers that are behind. Default 100,000.
     pub log_keep_entries: u64,
@@ -124,7 +134,9 @@ impl GroupConfig {
         if self.raft_id == 0 {
             return refuse("a raft id is never 0");
         }
-        if !SEGMENT_BYTES.contains(&self.log_segment_bytes) || !self.log_segment_bytes.is_multiple_of(4096) {
+        if !SEGMENT_BYTES.contains(&self.log_segment_bytes)
+            || !self.log_segment_bytes.is_multiple_of(4096)
+        {
             return refuse("a log segment has 16 KiB to 1 GiB, in whole pages of 4 KiB");
         }
         if self.proposals_max == 0 || self.command_bytes_max == 0 {
@@ -185,7 +197,8 @@ impl GroupConfig {
         BATCH_BYTES_MAX.min(self.log_segment_bytes / 4) as usize
     }
 
-    /// Returns the maximum size of a command, which must fit into a segment beside what is kept there.
+    /// Returns the maximum size of a command, which must fit into a segment beside what is kept
+    /// there.
     pub(crate) fn command_bytes_max(&self) -> usize {
         self.command_bytes_max.min(COMMAND_BYTES_MAX).min(self.batch_bytes_max())
     }

@@ -1,24 +1,29 @@
-//! The raft thread: turns proposals into durable, committed entries, and exchanges messages with peers.
+//! The raft thread: turns proposals into durable, committed entries, and exchanges messages with
+//! peers.
 //!
-//! Everything that arrives during an append shares the next one and its fdatasync. So batches form by themselves, and a
-//! lone proposal does not wait. Each Ready is performed in the order that raft requires:
+//! Everything that arrives during an append shares the next one and its fdatasync. So batches form
+//! by themselves, and a lone proposal does not wait. Each Ready is performed in the order that raft
+//! requires:
 //!
 //! ```text
 //!  ready --> a leader's messages leave --> append entries, then hard state --> fdatasync
 //!        --> messages that promise what is durable now --> advance_append --> committed --> apply thread
 //! ```
 //!
-//! The driver is a step over inputs. It waits for nothing and reads no timer, because ticks are inputs like any other.
-//! It draws the election timeouts itself, because raft's own random numbers could not be repeated in a simulation.
+//! The driver is a step over inputs. It waits for nothing and reads no timer, because ticks are
+//! inputs like any other. It draws the election timeouts itself, because raft's own random numbers
+//! could not be repeated in a simulation.
 //!
-//! Apply may fall behind. Then batches wait here, and no further proposal is taken until apply has room again. This
-//! thread itself never waits for apply, because its peers need its heartbeats.
+//! Apply may fall behind. Then batches wait here, and no further proposal is taken until apply has
+//! room again. This thread itself never waits for apply, because its peers need its heartbeats.
 //!
 //! Invariants:
 //! * Nothing is handed to apply that is not durable in the log.
-//! * A command is proposed only at the leader, and only if its record is certain to fit into the log.
-//! * A proposer gets `NotLeader` only if its command will never have an effect: it was never appended, or another entry
-//!   is committed in its place. An entry that was merely overwritten here may still be committed by others.
+//! * A command is proposed only at the leader, and only if its record is certain to fit into the
+//!   log.
+//! * A proposer gets `NotLeader` only if its command will never have an effect: it was never
+//!   appended, or another entry is committed in its place. An entry that was merely overwritten
+//!   here may still be committed by others.
 //!
 //! Not here: what is on disk (see `log`), replies of applied commands (see `apply`).
 
@@ -74,16 +79,19 @@ pub(crate) use snapshots::SendEvent;
 /// The maximum number of commands in one append. It bounds how long the first one waits.
 const BATCH_ENTRIES_MAX: usize = 1024;
 
-/// The maximum number of batches in the apply thread's inbox: enough to keep it busy, few enough for a short replay.
+/// The maximum number of batches in the apply thread's inbox: enough to keep it busy, few enough
+/// for a short replay.
 pub(crate) const APPLY_INBOX: usize = 4;
 
-/// If more batches than this wait for apply, raft is asked for as few committed entries as possible.
+/// If more batches than this wait for apply, raft is asked for as few committed entries as
+/// possible.
 const OUTBOX_LONG: usize = 16;
 
 /// Ticks after which a read times out that no quorum has confirmed.
 const READ_TICKS: u64 = 30;
 
-/// Ticks that a proposer waits for the outcome after its leader lost leadership. Then the outcome is unknown.
+/// Ticks that a proposer waits for the outcome after its leader lost leadership. Then the outcome
+/// is unknown.
 const ORPHAN_TICKS: u64 = 20;
 
 /// A proposal whose entry is in the log but not committed yet.
@@ -125,7 +133,8 @@ pub(crate) struct Driver<R> {
     /// Taken from the inbox and not proposed yet. The tickets limit their number.
     waiting: VecDeque<Proposal<R>>,
     pending: VecDeque<Pending<R>>,
-    /// Proposals from terms in which this replica was leader, with the tick at which their outcome becomes unknown.
+    /// Proposals from terms in which this replica was leader, with the tick at which their outcome
+    /// becomes unknown.
     orphans: BTreeMap<(u64, u64), (Reply<R>, u64)>,
     reads: Reads,
     changing: Option<Changing>,
@@ -202,13 +211,16 @@ impl<R: Send + 'static> Driver<R> {
     pub(crate) fn begin(&mut self) {
         let _guard = AbortOnPanic;
         let conf_state = &self.membership.conf_state;
-        let alone = conf_state.voters == [self.node.raft.id] && conf_state.voters_outgoing.is_empty();
+        let alone =
+            conf_state.voters == [self.node.raft.id] && conf_state.voters_outgoing.is_empty();
         self.look_at_room();
-        // Without peers the clock is trusted. This must be set before the first tick, because the replica leads then.
+        // Without peers the clock is trusted. This must be set before the first tick, because the
+        // replica leads then.
         self.compare_clocks();
         if alone && self.has_room_for_terms() {
-            // There is no other voter to disturb, so it need not wait for an election timeout. Raft refuses while a
-            // change of membership waits to be applied. The timeout then tries again.
+            // There is no other voter to disturb, so it need not wait for an election timeout. Raft
+            // refuses while a change of membership waits to be applied. The timeout then tries
+            // again.
             if let Err(error) = self.node.campaign() {
                 tracing::warn!(group = %self.shared.name, %error, "cannot campaign");
             }
@@ -262,9 +274,11 @@ impl<R: Send + 'static> Driver<R> {
         }
         self.marks.make_due();
         self.look_at_room();
-        // An election logs a new term. Without room for it, the failed append would end the process.
+        // An election logs a new term. Without room for it, the failed append would end the
+        // process.
         let raft = &self.node.raft;
-        let is_candidate_next = !self.is_leader() && raft.election_elapsed + 1 >= self.election_ticks;
+        let is_candidate_next =
+            !self.is_leader() && raft.election_elapsed + 1 >= self.election_ticks;
         if !is_candidate_next || self.has_room_for_terms() {
             self.node.tick();
         }
@@ -282,7 +296,8 @@ impl<R: Send + 'static> Driver<R> {
         self.publish_members();
     }
 
-    /// Does everything that can be done now. What apply has no room for waits, in raft or in the inbox.
+    /// Does everything that can be done now. What apply has no room for waits, in raft or in the
+    /// inbox.
     fn turn(&mut self) {
         if self.is_installing() {
             self.refuse_all();
@@ -292,7 +307,8 @@ impl<R: Send + 'static> Driver<R> {
         self.keep_house();
         self.compare_marks();
         loop {
-            // A batch is admitted only when the log holds everything before it, so nothing may wait in raft then.
+            // A batch is admitted only when the log holds everything before it, so nothing may wait
+            // in raft then.
             if self.outbox.is_empty() && !self.waiting.is_empty() && !self.node.has_ready() {
                 self.propose_waiting();
             }
@@ -321,8 +337,9 @@ impl<R: Send + 'static> Driver<R> {
     fn draw_timeout(&mut self) {
         let base = self.place.election_ticks;
         let drawn = (wire::random::u64() % base as u64) as usize;
-        // A replica without room takes no commands and hands leadership over if another one could take them. So it
-        // waits longer, to let the others try first. Two such replicas must not try at the same time either.
+        // A replica without room takes no commands and hands leadership over if another one could
+        // take them. So it waits longer, to let the others try first. Two such replicas must not
+        // try at the same time either.
         let late = if self.room.is_used_up() { (base + drawn) / 2 } else { drawn };
         self.election_ticks = base + late;
     }
@@ -354,7 +371,8 @@ impl<R: Send + 'static> Driver<R> {
             tracing::info!(group = %self.shared.name, term, leader, "not leading any more");
             let expires = self.now + ORPHAN_TICKS;
             let orphans = self.pending.drain(..);
-            self.orphans.extend(orphans.map(|lost| ((lost.index, lost.term), (lost.reply, expires))));
+            self.orphans
+                .extend(orphans.map(|lost| ((lost.index, lost.term), (lost.reply, expires))));
             self.fail_change();
             self.stop_sends();
         }
@@ -443,7 +461,8 @@ impl<R: Send + 'static> Driver<R> {
 
     // State hashes.
 
-    /// Reports each peer with other rows at the same index. Ends this replica for good if most voters agree on others.
+    /// Reports each peer with other rows at the same index. Ends this replica for good if most
+    /// voters agree on others.
     fn compare_marks(&mut self) {
         let me = self.node.raft.id;
         self.marks.note_own(me, self.shared.marks());
@@ -468,10 +487,12 @@ impl<R: Send + 'static> Driver<R> {
             self.reads.refuse(self.leader_hint());
             return;
         }
-        // Until then raft would silently drop the request, and the rows here may lack acknowledged commands.
+        // Until then raft would silently drop the request, and the rows here may lack acknowledged
+        // commands.
         let is_caught_up =
             self.shared.leading.load(Ordering::Acquire) && self.node.raft.commit_to_current_term();
-        // The planted bug: a new leader takes its election for the quorum's consent, and reads what it has applied.
+        // The planted bug: a new leader takes its election for the quorum's consent, and reads what
+        // it has applied.
         let early = !is_caught_up && wire::planted::read_before_term_start();
         if (is_caught_up || early) && self.reads.wants_round() {
             self.shared.metrics.read_rounds.increment(1);
@@ -503,11 +524,13 @@ impl<R: Send + 'static> Driver<R> {
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(entries.into());
         if let Err(error) = self.node.step(message) {
-            // Raft took none of them, because too much is uncommitted or leadership is being transferred.
+            // Raft took none of them, because too much is uncommitted or leadership is being
+            // transferred.
             tracing::debug!(group = %self.shared.name, %error, "raft dropped proposals");
             let is_yielding = self.transferring.is_some();
             for reply in replies {
-                let refusal = if is_yielding { ProposeError::Yielding } else { ProposeError::Overloaded };
+                let refusal =
+                    if is_yielding { ProposeError::Yielding } else { ProposeError::Overloaded };
                 reply.send(Err(refusal));
             }
             return;
@@ -518,7 +541,8 @@ impl<R: Send + 'static> Driver<R> {
         self.pending.extend(pending);
     }
 
-    /// Takes as many waiting commands as fit into a batch. Refuses those that the disk has no room for.
+    /// Takes as many waiting commands as fit into a batch. Refuses those that the disk has no room
+    /// for.
     fn admit_waiting(&mut self) -> (Vec<Entry>, Vec<Reply<R>>) {
         let admission = self.room.own().max(self.quorum_room());
         // If only this disk lacks the room, another leader will soon take the command.
@@ -541,7 +565,8 @@ impl<R: Send + 'static> Driver<R> {
             };
             if !passes || !self.node.mut_store().log_mut().admit(log_bytes + record_size, keep) {
                 self.shared.metrics.proposals_full.increment(1);
-                let refusal = if is_for_another { ProposeError::Yielding } else { ProposeError::Full };
+                let refusal =
+                    if is_for_another { ProposeError::Yielding } else { ProposeError::Full };
                 proposal.reply.send(Err(refusal));
                 continue;
             }
@@ -564,7 +589,10 @@ impl<R: Send + 'static> Driver<R> {
     }
 
     fn perform(&mut self, mut ready: Ready) {
-        assert!(ready.snapshot().is_empty(), "raft hears of a snapshot when it is taken over, and only then");
+        assert!(
+            ready.snapshot().is_empty(),
+            "raft hears of a snapshot when it is taken over, and only then"
+        );
         self.send(ready.take_messages());
         for state in ready.take_read_states() {
             self.reads.confirm(&state.request_ctx);
@@ -585,7 +613,8 @@ impl<R: Send + 'static> Driver<R> {
         self.send(light.take_messages());
         self.commit(light.take_committed_entries());
         if commit.is_some() && self.membership.is_alone(self.node.raft.id) {
-            // No other replica has the last entries, so damage to them must be noticed. Their replies are on the way.
+            // No other replica has the last entries, so damage to them must be noticed. Their
+            // replies are on the way.
             self.node.mut_store().witness();
         }
         self.after_raft();
@@ -638,7 +667,8 @@ impl<R: Send + 'static> Driver<R> {
         for entry in &entries {
             if entry.get_entry_type() == EntryType::EntryConfChangeV2 {
                 // Raft has parsed it in the same way before it was logged.
-                let change = ConfChangeV2::parse_from_bytes(&entry.data).expect("the leader encoded it");
+                let change =
+                    ConfChangeV2::parse_from_bytes(&entry.data).expect("the leader encoded it");
                 self.membership.change(&mut self.node, &change, &entry.context);
                 changes.push((entry.index, self.membership.clone()));
             }
@@ -650,7 +680,8 @@ impl<R: Send + 'static> Driver<R> {
         }
         self.node.mut_store().handed(last);
         self.outbox.push_back(Batch { entries, replies, changes });
-        // Done before apply can announce them, so that a caller waiting for leadership finds the term in the status.
+        // Done before apply can announce them, so that a caller waiting for leadership finds the
+        // term in the status.
         self.after_raft();
         self.publish();
         self.hand_over();
@@ -660,7 +691,8 @@ impl<R: Send + 'static> Driver<R> {
     fn hand_over(&mut self) {
         while let Some(batch) = self.outbox.pop_front() {
             if let Some(batch) = self.try_hand_over(batch) {
-                // Ask to be woken, then try again. Otherwise room that appears in between would wake nothing.
+                // Ask to be woken, then try again. Otherwise room that appears in between would
+                // wake nothing.
                 self.shared.backlogged.store(true, Ordering::Release);
                 if let Some(batch) = self.try_hand_over(batch) {
                     self.outbox.push_front(batch);
@@ -689,7 +721,8 @@ impl<R: Send + 'static> Driver<R> {
 
     /// Tells raft what is applied and recycles what is checkpointed.
     fn keep_house(&mut self) {
-        // This comes first, because the log must never begin after the index that raft knows to be applied.
+        // This comes first, because the log must never begin after the index that raft knows to be
+        // applied.
         let checkpoint = self.shared.checkpoint_index.load(Ordering::Acquire);
         let applied = self.shared.applied_index.load(Ordering::Acquire);
         if applied > self.node.raft.raft_log.applied {
@@ -704,15 +737,18 @@ impl<R: Send + 'static> Driver<R> {
         self.node.mut_store().log_mut().maintain();
     }
 
-    /// Returns the index up to which the log may be recycled. Peers that are behind need some of it.
+    /// Returns the index up to which the log may be recycled. Peers that are behind need some of
+    /// it.
     fn recyclable(&self, checkpoint: u64) -> u64 {
         if self.membership.is_alone(self.node.raft.id) {
             return checkpoint;
         }
-        let kept_for_sends = || if self.is_leader() { self.held_for_sends(checkpoint) } else { checkpoint };
+        let kept_for_sends =
+            || if self.is_leader() { self.held_for_sends(checkpoint) } else { checkpoint };
         let is_log_short = self.node.store().log().is_short_of(self.room.log_keep);
         if is_log_short || (!self.is_leader() && self.room.is_used_up()) {
-            // The recycled segments may be the room that is missing. Peers that are behind then get a snapshot.
+            // The recycled segments may be the room that is missing. Peers that are behind then get
+            // a snapshot.
             return checkpoint.min(kept_for_sends());
         }
         let keep_from = checkpoint.saturating_sub(self.place.log_keep_entries);
@@ -733,11 +769,15 @@ impl<R: Send + 'static> Driver<R> {
         status.log_last_index = log.last_index();
     }
 
-    /// Finishes all inputs, waits for apply's last checkpoint, and closes the log with a record of its end.
+    /// Finishes all inputs, waits for apply's last checkpoint, and closes the log with a record of
+    /// its end.
     fn try_close(&mut self) -> ControlFlow<()> {
         let Some(stop_by) = self.stop_by else { return ControlFlow::Continue(()) };
         let is_handing_over = self.transferring.is_some() && self.is_leader() && self.now < stop_by;
-        if is_handing_over || self.installing.is_some() || !self.outbox.is_empty() || !self.waiting.is_empty()
+        if is_handing_over
+            || self.installing.is_some()
+            || !self.outbox.is_empty()
+            || !self.waiting.is_empty()
         {
             return ControlFlow::Continue(());
         }
@@ -759,7 +799,8 @@ impl<R: Send + 'static> Driver<R> {
     }
 }
 
-/// Reports that two replicas hold different rows after the same entry. Only a majority tells which one is wrong.
+/// Reports that two replicas hold different rows after the same entry. Only a majority tells which
+/// one is wrong.
 fn note_mismatch(shared: &Shared, index: u64, peer: u64) {
     shared.metrics.state_mismatches.increment(1);
     shared.status.lock().state_mismatches += 1;
@@ -768,7 +809,8 @@ fn note_mismatch(shared: &Shared, index: u64, peer: u64) {
         index,
         raft_id = shared.raft_id,
         peer,
-        "two replicas hold different rows after the same entry: one of them is wrong. Where most voters agree, the other one \
-         ends itself; where too few are there to tell, bring the missing ones back before anything is removed"
+        "two replicas hold different rows after the same entry: one of them is wrong. Where most \
+         voters agree, the other one ends itself; where too few are there to tell, bring the \
+         missing ones back before anything is removed"
     );
 }

@@ -1,5 +1,5 @@
-//! The crate's errors, sorted by who must act: the operator (opening), the caller (proposing, reading), the apply
-//! thread (rows).
+//! The crate's errors, sorted by who must act: the operator (opening), the caller (proposing,
+//! reading), the apply thread (rows).
 //!
 //! A rejection of a command is not here: it is part of the state machine's reply.
 
@@ -14,8 +14,8 @@ use crate::state::STATE;
 /// Reading or writing rows failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The row's checksum does not fit its bytes. A sole voter fails what needs this row and goes on; a replica with
-    /// peers stops and is rebuilt.
+    /// The row's checksum does not fit its bytes. A sole voter fails what needs this row and goes
+    /// on; a replica with peers stops and is rebuilt.
     #[error("row {} of table {table} is corrupt", hex_of(row_key))]
     Corrupt {
         /// The table's name.
@@ -23,7 +23,8 @@ pub enum StoreError {
         /// The row's key.
         row_key: Vec<u8>,
     },
-    /// The state file failed. Nothing more may be written through this handle: the process aborts and replays.
+    /// The state file failed. Nothing more may be written through this handle: the process aborts
+    /// and replays.
     #[error("the state file failed")]
     Redb(#[source] Box<redb::Error>),
 }
@@ -52,9 +53,10 @@ impl<E: Into<redb::Error>> From<E> for StoreError {
 pub enum LogError {
     /// Bytes that were known to be durable are damaged, missing or contradict one another.
     #[error(
-        "the log in {} is damaged: {what}; entries that were acknowledged are unreadable, so nothing is served: \
-         restore the directory from a backup, or remove this replica and let it rejoin under a new raft id \
-         (`ferrozone cluster add-node`, then `ferrozone admin replace-node`)",
+        "the log in {} is damaged: {what}; entries that were acknowledged are unreadable, so \
+         nothing is served: restore the directory from a backup, or remove this replica and let \
+         it rejoin under a new raft id (`ferrozone cluster add-node`, then `ferrozone admin \
+         replace-node`)",
         dir.display()
     )]
     Damaged {
@@ -64,7 +66,8 @@ pub enum LogError {
         what: String,
     },
     /// The log was written by another version of the program.
-    #[error("the log in {} has format {found}, this program knows {known}: use the program that wrote it", dir.display())]
+    #[error("the log in {} has format {found}, this program knows {known}: use the program that \
+             wrote it", dir.display())]
     Format {
         /// The log's directory.
         dir: PathBuf,
@@ -74,7 +77,8 @@ pub enum LogError {
         known: u32,
     },
     /// The log belongs to another cluster or replica.
-    #[error("the log in {} belongs to {found}, not to {expected}: this is a wrong or copied directory", dir.display())]
+    #[error("the log in {} belongs to {found}, not to {expected}: this is a wrong or copied \
+             directory", dir.display())]
     Foreign {
         /// The log's directory.
         dir: PathBuf,
@@ -123,10 +127,12 @@ pub enum OpenError {
     },
     /// The directory is fresh, but its replica has lived.
     #[error(
-        "{} is empty, but {} says that replica {raft_id} has lived: what it voted and acknowledged is lost with the \
-         directory, so it must not begin anew. Restore the directory; or remove replica {raft_id} from its group \
-         (`ferrozone admin om remove-peer`, or `scm remove-peer`) and let this node join under a new raft id (`ferrozone cluster add-node`). Only \
-         if the whole cluster begins anew, on all of its nodes, delete the note",
+        "{} is empty, but {} says that replica {raft_id} has lived: what it voted and \
+         acknowledged is lost with the directory, so it must not begin anew. Restore the \
+         directory; or remove replica {raft_id} from its group (`ferrozone admin om \
+         remove-peer`, or `scm remove-peer`) and let this node join under a new raft id \
+         (`ferrozone cluster add-node`). Only if the whole cluster begins anew, on all of its \
+         nodes, delete the note",
         dir.display(),
         note.display()
     )]
@@ -140,9 +146,10 @@ pub enum OpenError {
     },
     /// The replica was found to be wrong, and this was noted.
     #[error(
-        "{} holds replica {raft_id}, which was found to be wrong: {why}. It would answer from wrong rows, so it is not opened \
-         again. Remove it from its group (`ferrozone admin om remove-peer`, or `scm remove-peer`), delete the directory, and \
-         let this node join under a new raft id (`ferrozone cluster add-node`)",
+        "{} holds replica {raft_id}, which was found to be wrong: {why}. It would answer from \
+         wrong rows, so it is not opened again. Remove it from its group (`ferrozone admin om \
+         remove-peer`, or `scm remove-peer`), delete the directory, and let this node join under \
+         a new raft id (`ferrozone cluster add-node`)",
         dir.display()
     )]
     Unsound {
@@ -153,11 +160,11 @@ pub enum OpenError {
         /// What was found.
         why: String,
     },
-    /// The note that a replica has lived cannot be read or written. Without it a wiped replica could not be told from a
-    /// new one.
+    /// The note that a replica has lived cannot be read or written. Without it a wiped replica
+    /// could not be told from a new one.
     #[error(
-        "cannot {action} {}, the note that this node's replica has lived: make its directory writable, or name another \
-         one that is not lost with the data (cluster.marker_dir)",
+        "cannot {action} {}, the note that this node's replica has lived: make its directory \
+         writable, or name another one that is not lost with the data (cluster.marker_dir)",
         path.display()
     )]
     Note {
@@ -191,9 +198,10 @@ pub enum OpenError {
     },
     /// The log of a replica without peers is damaged after the last entry that the state holds.
     #[error(
-        "the log in {} is damaged: {what}. Some of the last changes before the server stopped may be lost, so it does not \
-         start by itself. `ferrozone cluster salvage` with this server's data directory (or `--config`) says which, and brings \
-         back everything before the damage",
+        "the log in {} is damaged: {what}. Some of the last changes before the server stopped \
+         may be lost, so it does not start by itself. `ferrozone cluster salvage` with this \
+         server's data directory (or `--config`) says which, and brings back everything before \
+         the damage",
         dir.display()
     )]
     Cut {
@@ -236,22 +244,24 @@ pub enum OpenError {
     },
 }
 
-const REPLACE: &str = "If other nodes have its metadata, replace this node, which loses nothing: it rejoins under a new raft id \
-     (`ferrozone admin replace-node`, docs/operations.md)";
+const REPLACE: &str = "If other nodes have its metadata, replace this node, which loses nothing: \
+                       it rejoins under a new raft id (`ferrozone admin replace-node`, \
+                       docs/operations.md)";
 
 /// What to do about damaged rows in a state that is in use.
 pub(crate) fn advice_for_rows() -> String {
     format!(
-        "{REPLACE}. If it is alone, `ferrozone admin damage` names the keys that cannot be read, and `ferrozone admin \
-         delete-damaged` deletes one. A backup (docs/backup.md) is the last resort, because restoring it loses everything \
-         written since"
+        "{REPLACE}. If it is alone, `ferrozone admin damage` names the keys that cannot be read, \
+         and `ferrozone admin delete-damaged` deletes one. A backup (docs/backup.md) is the last \
+         resort, because restoring it loses everything written since"
     )
 }
 
 /// What to do about a state that cannot be opened.
 pub(crate) fn advice(dir: &Path) -> String {
     format!(
-        "{REPLACE}. If it is alone, restore its metadata from a backup (docs/backup.md), and keep {} until that is done",
+        "{REPLACE}. If it is alone, restore its metadata from a backup (docs/backup.md), and \
+         keep {} until that is done",
         dir.display()
     )
 }
@@ -300,7 +310,8 @@ pub enum SnapshotError {
     /// Another snapshot is being received.
     #[error("another snapshot is being taken in")]
     Busy,
-    /// The state file grew so much while the snapshot was read that it is given up, to free the pages that it kept.
+    /// The state file grew so much while the snapshot was read that it is given up, to free the
+    /// pages that it kept.
     #[error("the state file grew from {before} to {length} bytes while a snapshot was read")]
     Outgrown {
         /// Bytes when it began.
@@ -308,7 +319,8 @@ pub enum SnapshotError {
         /// Bytes now.
         length: u64,
     },
-    /// The rows do not give the hash that is stored with them. This database is wrong and must not spread.
+    /// The rows do not give the hash that is stored with them. This database is wrong and must not
+    /// spread.
     #[error("the rows of this replica do not fit their hash: let it rejoin under a new raft id")]
     Unsound,
     /// A row cannot be read or written.
@@ -335,8 +347,8 @@ pub enum RestoreError {
     },
     /// Its group had a member with this raft id or incarnation, which may still run.
     #[error(
-        "raft id {raft_id} or its incarnation was a member's when the backup was taken: restore under new ones \
-         (`ferrozone cluster add-node` draws them)"
+        "raft id {raft_id} or its incarnation was a member's when the backup was taken: restore \
+         under new ones (`ferrozone cluster add-node` draws them)"
     )]
     Taken {
         /// The id.
@@ -371,7 +383,8 @@ pub enum ProposeError {
     /// Too many commands are under way; this one was not taken. Try again later.
     #[error("too many commands are under way")]
     Overloaded,
-    /// Leadership is about to go to another replica; the command was not taken. Try again in a moment.
+    /// Leadership is about to go to another replica; the command was not taken. Try again in a
+    /// moment.
     #[error("another replica is about to lead")]
     Yielding,
     /// The command is longer than the group takes.
@@ -382,7 +395,8 @@ pub enum ProposeError {
         /// The longest allowed.
         size_max: usize,
     },
-    /// The group stopped or lost its leader before the outcome was known. The command may or may not be applied.
+    /// The group stopped or lost its leader before the outcome was known. The command may or may
+    /// not be applied.
     #[error("the outcome of the command is unknown")]
     Unknown,
     /// The command must read a row that is corrupt; it left no trace.
@@ -393,7 +407,8 @@ pub enum ProposeError {
         /// The row's key.
         row_key: Vec<u8>,
     },
-    /// The disk is (nearly) full; the command was not taken. Commands that free space may still pass.
+    /// The disk is (nearly) full; the command was not taken. Commands that free space may still
+    /// pass.
     #[error("the disk is full")]
     Full,
 }
@@ -418,7 +433,8 @@ pub enum ReadError {
     Store(#[from] StoreError),
 }
 
-/// A change of membership, or a transfer of leadership, did not take place, or it is not known whether it did.
+/// A change of membership, or a transfer of leadership, did not take place, or it is not known
+/// whether it did.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
     /// This replica does not lead; nothing changed.

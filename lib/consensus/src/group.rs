@@ -1,6 +1,8 @@
-//! A handle to a replicated group: proposes to it, reads from it, reports its status, and accepts packets from peers.
+//! A handle to a replicated group: proposes to it, reads from it, reports its status, and accepts
+//! packets from peers.
 //!
-//! Not here: its settings (see `config`), opening (see `open`), the threads' work (see `driver`, `apply`).
+//! Not here: its settings (see `config`), opening (see `open`), the threads' work (see `driver`,
+//! `apply`).
 
 pub(crate) mod open;
 
@@ -34,13 +36,15 @@ use crate::store::{ReadView, check_tables};
 const DOUBTED: &str = "its sender's life is new here, and its address is still being asked";
 
 /// Why a packet of a second process under one raft id is refused.
-const TWIN: &str = "another process runs under its sender's raft id, at the address where that replica is known: stop one \
-                    of the two, and wipe the directory of the one that was copied";
+const TWIN: &str = "another process runs under its sender's raft id, at the address where that \
+                    replica is known: stop one of the two, and wipe the directory of the one \
+                    that was copied";
 
 /// Whether a full disk refuses a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// Refused with [`ProposeError::Full`] once free space is below [`GroupConfig::disk_free_min_bytes`].
+    /// Refused with [`ProposeError::Full`] once free space is below
+    /// [`GroupConfig::disk_free_min_bytes`].
     Ordinary,
     /// Frees space, or is needed so that other commands can. May use up the reserve.
     Freeing,
@@ -113,12 +117,15 @@ impl<R> Handle<R> {
             return Err("it is for another replica, or another life of this one");
         }
         if head.from.raft_id == self.raft_id {
-            return Err("its sender says that it is this replica: two processes run under one raft id");
+            return Err(
+                "its sender says that it is this replica: two processes run under one raft id",
+            );
         }
         let membership = Arc::clone(&self.shared.membership.lock());
         membership.admits(head.from.raft_id, head.from.incarnation)?;
         if head.question != 0 {
-            // Answer it even if its process is doubted here. Otherwise two that doubt one another would wait forever.
+            // Answer it even if its process is doubted here. Otherwise two that doubt one another
+            // would wait forever.
             let _ = self.inbox.try_send(Input::Asked(Box::new(head.from.clone()), head.question));
         }
         let recorded = membership.members.get(&head.from.raft_id).map(|member| &member.address);
@@ -139,8 +146,9 @@ impl<R> Handle<R> {
                         node = %head.from.node,
                         refused = %head.from.address,
                         answers = %known,
-                        "two processes run under one raft id, one of them from a copied directory: stop the one that is \
-                         refused and wipe its directory; a node of its own is made by `ferrozone cluster add-node`"
+                        "two processes run under one raft id, one of them from a copied \
+                         directory: stop the one that is refused and wipe its directory; a node \
+                         of its own is made by `ferrozone cluster add-node`"
                     );
                 }
                 Err(TWIN)
@@ -164,8 +172,8 @@ impl<R> Drop for Handle<R> {
 }
 
 impl<M: StateMachine> Group<M> {
-    /// Opens or creates the group, recovers it and starts its threads. The replay goes on after this returns (see
-    /// [`Group::wait_leader`]). Blocking: call it off the reactor.
+    /// Opens or creates the group, recovers it and starts its threads. The replay goes on after
+    /// this returns (see [`Group::wait_leader`]). Blocking: call it off the reactor.
     ///
     /// # Errors
     /// Says what the operator can do.
@@ -176,7 +184,8 @@ impl<M: StateMachine> Group<M> {
         open::start(config, machine, opened)
     }
 
-    /// Proposes a command and waits until it is applied here. Dropping the future does not cancel the command.
+    /// Proposes a command and waits until it is applied here. Dropping the future does not cancel
+    /// the command.
     ///
     /// # Errors
     /// Why the command was not applied, or that its outcome is unknown.
@@ -205,7 +214,11 @@ impl<M: StateMachine> Group<M> {
     ///
     /// # Panics
     /// As [`Group::propose`].
-    pub async fn propose_with(&self, command: Bytes, priority: Priority) -> Result<M::Reply, ProposeError> {
+    pub async fn propose_with(
+        &self,
+        command: Bytes,
+        priority: Priority,
+    ) -> Result<M::Reply, ProposeError> {
         assert!(!command.is_empty(), "a command has bytes");
         let handle = &self.handle;
         let (size, size_max) = (command.len(), handle.command_bytes_max);
@@ -224,8 +237,8 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Returns a linearizable view. It holds every command acknowledged before the call. With peers, a quorum confirms
-    /// that this replica still leads.
+    /// Returns a linearizable view. It holds every command acknowledged before the call. With
+    /// peers, a quorum confirms that this replica still leads.
     ///
     /// # Errors
     /// If this replica does not lead or has stopped, or if no quorum answers in time.
@@ -234,7 +247,8 @@ impl<M: StateMachine> Group<M> {
         if *shared.phase.borrow() == Phase::Stopped {
             return Err(ReadError::Stopped);
         }
-        // No other replica can have taken leadership from a sole voter, and what was acknowledged is applied here.
+        // No other replica can have taken leadership from a sole voter, and what was acknowledged
+        // is applied here.
         if shared.alone.load(Ordering::Acquire) && shared.leading.load(Ordering::Acquire) {
             return shared.newest_view();
         }
@@ -244,7 +258,8 @@ impl<M: StateMachine> Group<M> {
         shared.newest_view()
     }
 
-    /// Returns the newest applied rows, for workers and metrics. With peers they are not linearizable.
+    /// Returns the newest applied rows, for workers and metrics. With peers they are not
+    /// linearizable.
     ///
     /// # Errors
     /// If the state file fails or is closed.
@@ -263,15 +278,19 @@ impl<M: StateMachine> Group<M> {
         Ok(Backup::begin(&shared.name, source))
     }
 
-    /// Returns [`Group::backup`] as a stream of its file's bytes. It begins when the first piece is asked for.
+    /// Returns [`Group::backup`] as a stream of its file's bytes. It begins when the first piece is
+    /// asked for.
     pub fn backup_stream(&self) -> SnapshotStream {
         let group = self.clone();
         let begin = async move {
-            let begun = task::spawn_blocking(move || group.backup().map_err(|error| error.to_string())).await;
+            let begun =
+                task::spawn_blocking(move || group.backup().map_err(|error| error.to_string()))
+                    .await;
             match begun.map_err(|error| error.to_string()).and_then(|begun| begun) {
                 Ok(backup) => backup.into_stream(),
                 Err(why) => {
-                    let failure = Failure::new(Status::Retry, format!("no backup can be made: {why}"));
+                    let failure =
+                        Failure::new(Status::Retry, format!("no backup can be made: {why}"));
                     Box::pin(stream::iter([Err(failure)]))
                 }
             }
@@ -279,8 +298,8 @@ impl<M: StateMachine> Group<M> {
         Box::pin(stream::once(begin).flatten())
     }
 
-    /// Returns whether this node's clock agrees with its peers' median to half a minute. If it does not, a leader must
-    /// do nothing that depends on time.
+    /// Returns whether this node's clock agrees with its peers' median to half a minute. If it does
+    /// not, a leader must do nothing that depends on time.
     pub fn is_clock_trusted(&self) -> bool {
         self.handle.shared.clock_is_trusted.load(Ordering::Acquire)
     }
@@ -292,7 +311,8 @@ impl<M: StateMachine> Group<M> {
         GroupStatus { is_leader: shared.leading.load(Ordering::Acquire), ..status }
     }
 
-    /// Resolves when this replica leads and has applied an entry of its term. The log is replayed then.
+    /// Resolves when this replica leads and has applied an entry of its term. The log is replayed
+    /// then.
     ///
     /// # Errors
     /// If the group stops before that.
@@ -332,12 +352,14 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    /// Returns whether this replica was removed from its group. Its directory is of no further use then.
+    /// Returns whether this replica was removed from its group. Its directory is of no further use
+    /// then.
     pub fn is_removed(&self) -> bool {
         self.handle.shared.membership.lock().former.contains(&self.handle.raft_id)
     }
 
-    /// Ends the process because this replica's rows are wrong, as peers or checksums show. It is not opened again.
+    /// Ends the process because this replica's rows are wrong, as peers or checksums show. It is
+    /// not opened again.
     pub fn condemn(&self, why: &str) -> ! {
         self.handle.shared.condemn(why)
     }
@@ -365,7 +387,8 @@ impl<M: StateMachine> Group<M> {
     pub async fn hand_over(&self, raft_id: Option<u64>) -> Result<(), ChangeError> {
         let furthest = || {
             let members = self.info().members;
-            let others = members.iter().filter(|info| info.role == MemberRole::Voter && !info.is_leader);
+            let others =
+                members.iter().filter(|info| info.role == MemberRole::Voter && !info.is_leader);
             others.max_by_key(|info| info.match_index).map(|info| info.member.raft_id)
         };
         match raft_id.or_else(furthest) {
@@ -374,7 +397,10 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    async fn ask_for(&self, input: impl FnOnce(ChangeReply) -> Input<M::Reply>) -> Result<(), ChangeError> {
+    async fn ask_for(
+        &self,
+        input: impl FnOnce(ChangeReply) -> Input<M::Reply>,
+    ) -> Result<(), ChangeError> {
         let (reply, outcome) = oneshot::channel();
         let refused = || ChangeError::Refused("the group has stopped".to_owned());
         self.handle.inbox.send(input(reply)).await.map_err(|_| refused())?;
@@ -386,8 +412,9 @@ impl<M: StateMachine> Group<M> {
         self.handle.inbox.try_send(Input::Tick).is_ok()
     }
 
-    /// Hands leadership over if a voter takes it, finishes what is under way, makes a durable checkpoint and closes.
-    /// The directory can be opened again when this returns. Later proposals get [`ProposeError::Unknown`].
+    /// Hands leadership over if a voter takes it, finishes what is under way, makes a durable
+    /// checkpoint and closes. The directory can be opened again when this returns. Later proposals
+    /// get [`ProposeError::Unknown`].
     pub async fn shutdown(&self) {
         let mut phase = self.handle.shared.phase.subscribe();
         // An error means that the threads are gone.
@@ -406,7 +433,8 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
         let handle = &self.handle;
         let packet = match decode(&batch, |head| handle.admit(head)) {
             Ok(packet) => packet,
-            // It is lost like any other packet. The sender need not know: a restarted process is doubted only briefly.
+            // It is lost like any other packet. The sender need not know: a restarted process is
+            // doubted only briefly.
             Err(DOUBTED) => return Ok(()),
             Err(why) => {
                 handle.shared.metrics.packets_refused.increment(1);
@@ -423,7 +451,8 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
 
     async fn receive_snapshot(&self, call: Bytes, body: SnapshotStream) -> Result<(), Failure> {
         let handle = &self.handle;
-        let incoming = Incoming::begin(&handle.incoming, &handle.shared, &call, |head| handle.admit(head));
+        let incoming =
+            Incoming::begin(&handle.incoming, &handle.shared, &call, |head| handle.admit(head));
         let refused = |why: String| {
             handle.shared.metrics.packets_refused.increment(1);
             Failure::new(Status::Invalid, format!("a snapshot is refused: {why}"))

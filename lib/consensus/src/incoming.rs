@@ -1,15 +1,18 @@
-//! A snapshot that is being received: checked first, written to a file beside the state, never held in memory whole.
+//! A snapshot that is being received: checked first, written to a file beside the state, never held
+//! in memory whole.
 //!
 //! ```text
 //!  call --> packet with raft's message, checked as any packet --> the snapshot's head, which has to say the same
 //!       --> rows into a file beside the state --> whole, durable --> the driver
 //! ```
 //!
-//! If it is dropped at any point, nothing is left behind. The sender repeats a failed one after a pause.
+//! If it is dropped at any point, nothing is left behind. The sender repeats a failed one after a
+//! pause.
 //!
 //! Invariants:
 //! * One snapshot at a time.
-//! * The disk keeps the room that a follower's log needs. A snapshot can be sent again, but an entry cannot be refused.
+//! * The disk keeps the room that a follower's log needs. A snapshot can be sent again, but an
+//!   entry cannot be refused.
 //!
 //! Not here: taking it over (see `driver::install`), the stream's bytes (see `state::snapshot`).
 
@@ -76,7 +79,9 @@ impl Incoming {
             return Err("this replica is no member in it".to_owned());
         }
         let status = *shared.status.lock();
-        if head.applied_index <= status.applied_index.max(status.commit_index) || message.term < status.term {
+        if head.applied_index <= status.applied_index.max(status.commit_index)
+            || message.term < status.term
+        {
             return Err("it is stale".to_owned());
         }
         let (state, slot) = (config.state.clone(), config.slot.clone());
@@ -89,8 +94,10 @@ impl Incoming {
         mut body: SnapshotStream,
     ) -> Result<(Message, ReceivedSnapshot), Failure> {
         let Incoming { state, slot, free_min, message, head } = self;
-        let mut receiver = blocking(move || SnapshotReceiver::begin(state, &slot, head, free_min)).await?;
-        let late = |_| Failure::new(Status::Retry, "the sender of a snapshot sent nothing for too long");
+        let mut receiver =
+            blocking(move || SnapshotReceiver::begin(state, &slot, head, free_min)).await?;
+        let late =
+            |_| Failure::new(Status::Retry, "the sender of a snapshot sent nothing for too long");
         while let Some(piece) = timeout(IDLE, body.next()).await.map_err(late)? {
             let piece = piece?;
             receiver = blocking(move || receiver.push(&piece).map(|()| receiver)).await?;
@@ -113,7 +120,9 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Failure> {
     match task::spawn_blocking(work).await {
         Ok(outcome) => outcome.map_err(|error| failure_of(&error)),
-        Err(error) => Err(Failure::new(Status::Internal, format!("a snapshot is not taken in: {error}"))),
+        Err(error) => {
+            Err(Failure::new(Status::Internal, format!("a snapshot is not taken in: {error}")))
+        }
     }
 }
 
@@ -131,9 +140,9 @@ fn failure_of(error: &SnapshotError) -> Failure {
         _ if is_disk_full => Status::DiskFull,
         SnapshotError::Busy => Status::Retry,
         SnapshotError::Damaged(_) => Status::Corrupt,
-        SnapshotError::Format { .. } | SnapshotError::Foreign { .. } | SnapshotError::Tables { .. } => {
-            Status::Invalid
-        }
+        SnapshotError::Format { .. }
+        | SnapshotError::Foreign { .. }
+        | SnapshotError::Tables { .. } => Status::Invalid,
         _ => Status::Internal,
     };
     Failure::new(status, error.to_string())

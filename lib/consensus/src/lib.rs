@@ -32,11 +32,12 @@
 //! | `space` | which commands pass when the disk is full |
 //! | `shared` | state that the threads and the handles share |
 //!
-//! A command is acknowledged when it is durable in the log and applied. The state on disk may lag behind, so a start
-//! replays the log from the last checkpoint. Commands are opaque bytes here.
+//! A command is acknowledged when it is durable in the log and applied. The state on disk may lag
+//! behind, so a start replays the log from the last checkpoint. Commands are opaque bytes here.
 //!
-//! A replica that is behind the log's beginning gets a snapshot: all rows at one index, as a stream. The stream becomes
-//! a new state file, which replaces the replica's (`driver::snapshots`, `incoming`, `driver::install`).
+//! A replica that is behind the log's beginning gets a snapshot: all rows at one index, as a
+//! stream. The stream becomes a new state file, which replaces the replica's (`driver::snapshots`,
+//! `incoming`, `driver::install`).
 
 mod abort;
 mod apply;
@@ -70,7 +71,8 @@ mod unsound;
 pub use backup::{Backup, BackupInfo, restore};
 pub use config::{COMMAND_BYTES_MAX, GroupConfig, directory};
 pub use error::{
-    ChangeError, LogError, OpenError, ProposeError, ReadError, RestoreError, SnapshotError, StoreError,
+    ChangeError, LogError, OpenError, ProposeError, ReadError, RestoreError, SnapshotError,
+    StoreError,
 };
 pub use group::{Group, GroupStatus, Leadership, Priority};
 pub use machine::{Entry, StateMachine};

@@ -1,9 +1,10 @@
 //! Which process speaks for a peer. If two run under one raft id, only one of them is accepted.
 //!
-//! A data directory that was copied and started on another host has the raft id and the incarnation of the first one.
-//! If both were accepted, they could vote for two candidates in one term, and entries that one of them holds would be
-//! counted for the other. So acknowledged entries could be lost. Each process therefore draws a number, its *life*, and
-//! sends it in every packet. A peer with a new life may have restarted, or it may be a copy. The address decides:
+//! A data directory that was copied and started on another host has the raft id and the incarnation
+//! of the first one. If both were accepted, they could vote for two candidates in one term, and
+//! entries that one of them holds would be counted for the other. So acknowledged entries could be
+//! lost. Each process therefore draws a number, its *life*, and sends it in every packet. A peer
+//! with a new life may have restarted, or it may be a copy. The address decides:
 //!
 //! ```text
 //!  new life --> doubted: its packets do not count; a question goes to the address where the peer is known
@@ -12,16 +13,20 @@
 //!     no answer for a second -----> it has moved: accepted, unless it was refused before
 //! ```
 //!
-//! The question carries a random number that the answer repeats, so only a process at that address can answer.
+//! The question carries a random number that the answer repeats, so only a process at that address
+//! can answer.
 //!
 //! Invariants:
-//! * Messages of two lives of a raft id never count together, unless the former one's address is silent.
-//! * A life that was seen beside another one is never accepted, even if the other one becomes silent, because the
-//!   network may be cut only between that one and this replica.
+//! * Messages of two lives of a raft id never count together, unless the former one's address is
+//!   silent.
+//! * A life that was seen beside another one is never accepted, even if the other one becomes
+//!   silent, because the network may be cut only between that one and this replica.
 //!
-//! One case remains: a replica that is cut off from the first process, and never saw both together, accepts the copy.
+//! One case remains: a replica that is cut off from the first process, and never saw both together,
+//! accepts the copy.
 //!
-//! Not here: who is a member (see `members`); the questions a node asks before it starts (its configuration's part).
+//! Not here: who is a member (see `members`); the questions a node asks before it starts (its
+//! configuration's part).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -31,14 +36,15 @@ use wire::host::HostPort;
 /// Ticks without an answer after which an address counts as silent: a second.
 const PATIENCE_TICKS: u64 = 10;
 
-/// How often a peer must answer, while another process speaks in its name, to count as two processes. A single answer
-/// may be a packet that was long on its way.
+/// How often a peer must answer, while another process speaks in its name, to count as two
+/// processes. A single answer may be a packet that was long on its way.
 const PROOFS_MIN: u32 = 3;
 
 /// The maximum number of copies that are remembered for a peer, the latest ones.
 const TWINS_MAX: usize = 8;
 
-/// The maximum number of peers that are remembered. Groups have five members. Beyond it all are forgotten.
+/// The maximum number of peers that are remembered. Groups have five members. Beyond it all are
+/// forgotten.
 const PEERS_MAX: usize = 64;
 
 /// What to do with a packet.
@@ -46,7 +52,8 @@ const PEERS_MAX: usize = 64;
 pub(crate) enum Heard {
     /// It comes from the peer.
     Current,
-    /// It is not known yet whether it comes from the peer. If there is a question, it is to be sent at once.
+    /// It is not known yet whether it comes from the peer. If there is a question, it is to be sent
+    /// at once.
     Doubted(Option<Question>),
     /// Another process answers at the peer's known address, which is reported once.
     Twin(Option<HostPort>),
@@ -100,7 +107,8 @@ pub(crate) fn draw() -> u64 {
 }
 
 impl Lives {
-    /// Judges a packet of this life, which may answer a question. `recorded` is the peer's address in the membership.
+    /// Judges a packet of this life, which may answer a question. `recorded` is the peer's address
+    /// in the membership.
     pub(crate) fn hear(
         &mut self,
         from: &Member,
@@ -129,15 +137,24 @@ impl Lives {
             return Heard::Current;
         }
         let known = peer.current.as_ref().map(|(_, address)| address).or(recorded).cloned();
-        let is_first = peer.current.is_none() && known.as_ref().is_none_or(|known| *known == from.address);
+        let is_first =
+            peer.current.is_none() && known.as_ref().is_none_or(|known| *known == from.address);
         if is_first || peer.claim.as_ref().is_some_and(is_answer) {
             (peer.current, peer.claim) = (Some((life, from.address.clone())), None);
             return Heard::Current;
         }
         let known = known.expect("who is known nowhere is the first");
         let address = from.address.clone();
-        let fresh =
-            Claim { life, address, known, number: 0, is_open: false, since: now, proofs: 0, is_told: false };
+        let fresh = Claim {
+            life,
+            address,
+            known,
+            number: 0,
+            is_open: false,
+            since: now,
+            proofs: 0,
+            is_told: false,
+        };
         let claim = match &mut peer.claim {
             Some(claim) if claim.life == life => claim,
             other => other.insert(fresh),
@@ -197,7 +214,12 @@ mod tests {
     }
 
     fn member(address: &str) -> Member {
-        Member { raft_id: 1, incarnation: Uuid::from_u128(6), node: "om1".to_owned(), address: host(address) }
+        Member {
+            raft_id: 1,
+            incarnation: Uuid::from_u128(6),
+            node: "om1".to_owned(),
+            address: host(address),
+        }
     }
 
     fn hear(lives: &mut Lives, address: &str, life: u64, answer: u64) -> Heard {

@@ -18,37 +18,46 @@ pub struct Entry<'a> {
 
 /// The deterministic core of a replicated service.
 ///
-/// Pure: the same rows and the same commands give the same rows and the same replies on every replica and at every
-/// replay. No clock, no randomness, no configuration that may differ between replicas, no iteration over hash maps.
+/// Pure: the same rows and the same commands give the same rows and the same replies on every
+/// replica and at every replay. No clock, no randomness, no configuration that may differ between
+/// replicas, no iteration over hash maps.
 ///
-/// A fault must leave nothing half done. So `apply` **reads before it writes**: when it returns an error, the rows that
-/// it wrote are rolled back, but its own fields are not.
+/// A fault must leave nothing half done. So `apply` **reads before it writes**: when it returns an
+/// error, the rows that it wrote are rolled back, but its own fields are not.
 pub trait StateMachine: Send + 'static {
     /// What a proposer gets back: the outcome or a rejection.
     type Reply: Send + 'static;
 
-    /// Every table, each at the position that its [`Table`] names. Append only: the list is checked at open.
+    /// Every table, each at the position that its [`Table`] names. Append only: the list is checked
+    /// at open.
     const TABLES: &'static [Table];
 
     /// Applies one command. A rejection is part of the reply.
     ///
     /// # Errors
-    /// A fault. A [`StoreError::Corrupt`] under a sole voter fails this command only; everything else stops the
-    /// replica.
-    fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Self::Reply, StoreError>;
+    /// A fault. A [`StoreError::Corrupt`] under a sole voter fails this command only; everything
+    /// else stops the replica.
+    fn apply(
+        &mut self,
+        batch: &mut WriteBatch<'_>,
+        entry: Entry<'_>,
+    ) -> Result<Self::Reply, StoreError>;
 
-    /// Called once after the last command of a batch, before its transaction commits, for counters that are written
-    /// once per batch. Replicas form different batches of the same commands, so batches must not show in the rows.
+    /// Called once after the last command of a batch, before its transaction commits, for counters
+    /// that are written once per batch. Replicas form different batches of the same commands, so
+    /// batches must not show in the rows.
     ///
     /// # Errors
-    /// As [`StateMachine::apply`]. The batch is then rolled back and its commands are applied one by one.
+    /// As [`StateMachine::apply`]. The batch is then rolled back and its commands are applied one
+    /// by one.
     fn finish_batch(&mut self, batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
         let _ = batch;
         Ok(())
     }
 
-    /// Called once with the rows of a restored backup, before the replica starts. Callers may remember rows that were newer
-    /// than the backup. So counts by which they tell rows apart must become higher than they ever were.
+    /// Called once with the rows of a restored backup, before the replica starts. Callers may
+    /// remember rows that were newer than the backup. So counts by which they tell rows apart must
+    /// become higher than they ever were.
     ///
     /// # Errors
     /// If the rows cannot be read or written. The backup is then not restored.
@@ -57,8 +66,9 @@ pub trait StateMachine: Send + 'static {
         Ok(())
     }
 
-    /// Called with the recovered rows at start, before any command is applied, and again whenever a whole batch was
-    /// rolled back. It must forget every cached row and fill the caches from these rows.
+    /// Called with the recovered rows at start, before any command is applied, and again whenever a
+    /// whole batch was rolled back. It must forget every cached row and fill the caches from these
+    /// rows.
     ///
     /// # Errors
     /// If the rows cannot be read. The group then does not open.

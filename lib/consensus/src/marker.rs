@@ -1,19 +1,22 @@
 //! A note outside a group's directory that its replica has lived: it ran once, and may have voted.
 //!
-//! A replica that lost its directory has forgotten its votes and what it acknowledged. Under its old raft id it could
-//! vote a second time in one term, or be counted for entries that it does not hold. The result would be two leaders or
-//! a lost write. Nothing inside the directory can tell such a replica from a new one. So the note is kept elsewhere,
-//! beside the node's configuration and keys, which survive an emptied or replaced data disk.
+//! A replica that lost its directory has forgotten its votes and what it acknowledged. Under its
+//! old raft id it could vote a second time in one term, or be counted for entries that it does not
+//! hold. The result would be two leaders or a lost write. Nothing inside the directory can tell
+//! such a replica from a new one. So the note is kept elsewhere, beside the node's configuration
+//! and keys, which survive an emptied or replaced data disk.
 //!
 //! ```text
 //!  directory made, durable --> note durable --> the replica votes for the first time
 //!  at the next start: note and no directory --> refused
 //! ```
 //!
-//! The note's name contains group, raft id and incarnation. So a node that joins again under a new id has not lived.
+//! The note's name contains group, raft id and incarnation. So a node that joins again under a new
+//! id has not lived.
 //!
 //! Invariants:
-//! * A replica sends nothing before its note is durable, unless it has no place for one (a cluster of one process).
+//! * A replica sends nothing before its note is durable, unless it has no place for one (a cluster
+//!   of one process).
 //!
 //! Not here: where notes are kept (the configuration's part).
 
@@ -27,8 +30,9 @@ use uuid::Uuid;
 use crate::error::OpenError;
 
 /// The text for a person who finds the note.
-const TEXT: &str = "A replica of this cluster's metadata has lived on this node, in the directory that the configuration \
-                    names. Should that be lost, it must not begin anew under its old raft id. Leave this file.\n";
+const TEXT: &str = "A replica of this cluster's metadata has lived on this node, in the \
+                    directory that the configuration names. Should that be lost, it must not \
+                    begin anew under its old raft id. Leave this file.\n";
 
 /// Where the notes of a node's replicas are kept, apart from their directories.
 #[derive(Debug, Clone)]

@@ -1,8 +1,8 @@
 //! Who belongs to a group: raft's configuration with the members' addresses and incarnations.
 //!
-//! The log entry of a change contains all members before it, beside the one that it is about. So a replica that joins
-//! by reading the log from its beginning learns the first voters, which no other entry names. All replicas have the
-//! same list at the same index.
+//! The log entry of a change contains all members before it, beside the one that it is about. So a
+//! replica that joins by reading the log from its beginning learns the first voters, which no other
+//! entry names. All replicas have the same list at the same index.
 //!
 //! Invariants:
 //! * A raft id that was once a member's is never used again.
@@ -50,13 +50,19 @@ impl Membership {
     /// Returns whether `raft_id` is a member, including one that is about to leave or to join.
     pub(crate) fn contains(&self, raft_id: u64) -> bool {
         let conf_state = &self.conf_state;
-        [&conf_state.voters, &conf_state.voters_outgoing, &conf_state.learners, &conf_state.learners_next]
-            .iter()
-            .any(|ids| ids.contains(&raft_id))
+        [
+            &conf_state.voters,
+            &conf_state.voters_outgoing,
+            &conf_state.learners,
+            &conf_state.learners_next,
+        ]
+        .iter()
+        .any(|ids| ids.contains(&raft_id))
     }
 
     pub(crate) fn is_voter(&self, raft_id: u64) -> bool {
-        self.conf_state.voters.contains(&raft_id) || self.conf_state.voters_outgoing.contains(&raft_id)
+        self.conf_state.voters.contains(&raft_id)
+            || self.conf_state.voters_outgoing.contains(&raft_id)
     }
 
     pub(crate) fn is_joint(&self) -> bool {
@@ -71,11 +77,13 @@ impl Membership {
             && conf_state.learners.is_empty()
     }
 
-    /// Checks that messages from this replica may be accepted. An unknown one may have been added by entries that are
-    /// still on their way.
+    /// Checks that messages from this replica may be accepted. An unknown one may have been added
+    /// by entries that are still on their way.
     pub(crate) fn admits(&self, raft_id: u64, incarnation: Uuid) -> Result<(), &'static str> {
         match self.members.get(&raft_id) {
-            Some(member) if member.incarnation != incarnation => Err("its sender lives another life"),
+            Some(member) if member.incarnation != incarnation => {
+                Err("its sender lives another life")
+            }
             None if self.former.contains(&raft_id) => Err("its sender is no member any more"),
             _ => Ok(()),
         }
@@ -94,7 +102,12 @@ impl Membership {
     }
 
     /// Applies a committed change, also in raft.
-    pub(crate) fn change(&mut self, node: &mut RawNode<LogStore>, change: &ConfChangeV2, context: &[u8]) {
+    pub(crate) fn change(
+        &mut self,
+        node: &mut RawNode<LogStore>,
+        change: &ConfChangeV2,
+        context: &[u8],
+    ) {
         let context: Option<ChangeContext> = message_pack::decode(context).ok();
         if let Some(context) = context {
             if self.conf_state == ConfState::default() {
@@ -113,7 +126,8 @@ impl Membership {
             // Every replica refuses it for the same reason.
             Err(error) => tracing::warn!(%error, "a change of membership has no effect"),
         }
-        let gone: Vec<u64> = self.members.keys().copied().filter(|id| !self.contains(*id)).collect();
+        let gone: Vec<u64> =
+            self.members.keys().copied().filter(|id| !self.contains(*id)).collect();
         for raft_id in gone {
             self.members.remove(&raft_id);
             self.former.push(raft_id);
@@ -123,7 +137,8 @@ impl Membership {
     }
 }
 
-/// Takes over a configuration that no entry contains, one by one. Raft cannot make it in a joint change.
+/// Takes over a configuration that no entry contains, one by one. Raft cannot make it in a joint
+/// change.
 fn adopt(node: &mut RawNode<LogStore>, context: &ChangeContext) {
     let voters = context.voters.iter().map(|id| (*id, ConfChangeType::AddNode));
     let learners = context.learners.iter().map(|id| (*id, ConfChangeType::AddLearnerNode));

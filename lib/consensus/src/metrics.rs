@@ -28,7 +28,8 @@ pub(crate) struct Metrics {
     pub(crate) proposals_full: Counter,
     /// Commands that failed because they had to read a corrupt row.
     pub(crate) corrupt_rows: Counter,
-    /// Batches from peers that were refused: malformed, or not from a member, or not for this incarnation.
+    /// Batches from peers that were refused: malformed, or not from a member, or not for this
+    /// incarnation.
     pub(crate) packets_refused: Counter,
     /// Messages that could not be sent because their receiver's address is unknown.
     pub(crate) messages_unroutable: Counter,

@@ -1,10 +1,12 @@
 //! Batches of raft messages between replicas. `docs/formats/peers.md` has the bytes.
 //!
-//! The head says who sends to whom. It precedes the messages and is checked before any of them is parsed, because the
-//! protobuf parser is the only part here that was not written for hostile bytes.
+//! The head says who sends to whom. It precedes the messages and is checked before any of them is
+//! parsed, because the protobuf parser is the only part here that was not written for hostile
+//! bytes.
 //!
 //! Invariants:
-//! * A packet whose checksum, group, cluster, receiver or sender does not fit is refused before protobuf sees a byte.
+//! * A packet whose checksum, group, cluster, receiver or sender does not fit is refused before
+//!   protobuf sees a byte.
 //! * Every message has the sender and the receiver of its packet.
 //!
 //! Not here: who is a member (see `members`), the network (see `peer`).
@@ -28,7 +30,8 @@ const PREFIX_SIZE: usize = 12;
 /// The maximum size of the head in bytes: names, two incarnations, a few marks.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
-/// The maximum size of a packet in bytes, unless a single message is longer. Half of what the network takes.
+/// The maximum size of a packet in bytes, unless a single message is longer. Half of what the
+/// network takes.
 pub(crate) const PACKET_BYTES_MAX: usize = 8 << 20;
 
 /// The maximum number of messages in one packet.
@@ -109,7 +112,8 @@ fn seal(mut out: BytesMut) -> Bytes {
     out.freeze()
 }
 
-/// Reads a packet. `admit` checks the head before any message is parsed, and returns why the packet is refused.
+/// Reads a packet. `admit` checks the head before any message is parsed, and returns why the packet
+/// is refused.
 pub(crate) fn decode(
     packet: &[u8],
     admit: impl FnOnce(&Head) -> Result<(), &'static str>,
@@ -117,7 +121,8 @@ pub(crate) fn decode(
     decode_of(packet, is_between_peers, admit)
 }
 
-/// Encodes what precedes a snapshot: the packet of raft's message behind its length, then the snapshot's own head.
+/// Encodes what precedes a snapshot: the packet of raft's message behind its length, then the
+/// snapshot's own head.
 pub(crate) fn encode_call(head: &Head, message: Message, snapshot_head: &[u8]) -> Bytes {
     let packet = encode(head, &[message]).remove(0);
     let mut out = BytesMut::with_capacity(4 + packet.len() + snapshot_head.len());
@@ -127,13 +132,15 @@ pub(crate) fn encode_call(head: &Head, message: Message, snapshot_head: &[u8]) -
     out.freeze()
 }
 
-/// Reads what precedes a snapshot: its packet with the one message, and the bytes of the snapshot's own head.
+/// Reads what precedes a snapshot: its packet with the one message, and the bytes of the snapshot's
+/// own head.
 pub(crate) fn decode_call(
     call: &[u8],
     admit: impl FnOnce(&Head) -> Result<(), &'static str>,
 ) -> Result<(Packet, &[u8]), &'static str> {
     let (size, rest) = call.split_first_chunk::<4>().ok_or("it is too short")?;
-    let (packet, snapshot_head) = rest.split_at_checked(word(size) as usize).ok_or("it is too short")?;
+    let (packet, snapshot_head) =
+        rest.split_at_checked(word(size) as usize).ok_or("it is too short")?;
     let packet = decode_of(packet, |kind| kind == MessageType::MsgSnapshot, admit)?;
     if packet.messages.len() != 1 {
         return Err("it is not about one snapshot");
@@ -164,7 +171,8 @@ fn decode_of(
     let mut messages = Vec::new();
     while !rest.is_empty() {
         let (size, behind) = rest.split_first_chunk::<4>().ok_or("a message is cut off")?;
-        let (bytes, behind) = behind.split_at_checked(word(size) as usize).ok_or("a message is cut off")?;
+        let (bytes, behind) =
+            behind.split_at_checked(word(size) as usize).ok_or("a message is cut off")?;
         if messages.len() == MESSAGES_MAX {
             return Err("it has too many messages");
         }
@@ -181,7 +189,8 @@ fn decode_of(
     Ok(Packet { head, messages })
 }
 
-/// Returns whether peers send such messages in packets. Proposals and reads are not forwarded, snapshots are streamed.
+/// Returns whether peers send such messages in packets. Proposals and reads are not forwarded,
+/// snapshots are streamed.
 fn is_between_peers(kind: MessageType) -> bool {
     matches!(
         kind,
@@ -210,7 +219,12 @@ mod tests {
         Head {
             group: "om".to_owned(),
             cluster_id: Uuid::from_u128(5),
-            from: Member { raft_id: 1, incarnation: Uuid::from_u128(6), node: "om1".to_owned(), address },
+            from: Member {
+                raft_id: 1,
+                incarnation: Uuid::from_u128(6),
+                node: "om1".to_owned(),
+                address,
+            },
             to_raft_id: 2,
             to_incarnation: Uuid::from_u128(7),
             marks: vec![Mark { raft_id: 1, index: 10_000, hash: (1, 2) }],

@@ -1,12 +1,13 @@
-//! How replicas of a group reach one another: what the driver needs from a network, and what the network passes to it.
+//! How replicas of a group reach one another: what the driver needs from a network, and what the
+//! network passes to it.
 //!
 //! ```text
 //!  driver --PeerTransport::send--> network --PeerEndpoint::receive--> driver of the peer
 //! ```
 //!
-//! Batches of messages may be lost, delayed, repeated and reordered. A snapshot has a stream of its own, so that it
-//! never delays heartbeats. The network has authenticated the peer before it calls an endpoint, but the bytes are still
-//! checked here.
+//! Batches of messages may be lost, delayed, repeated and reordered. A snapshot has a stream of its
+//! own, so that it never delays heartbeats. The network has authenticated the peer before it calls
+//! an endpoint, but the bytes are still checked here.
 //!
 //! Not here: HTTP (see the crate `peers`), what messages say (raft).
 
@@ -18,14 +19,16 @@ use futures_util::Stream;
 use wire::group::Member;
 use wire::status::Failure;
 
-/// Pieces of a snapshot, in order. A stream that breaks off ends with an error, or lacks its last piece.
+/// Pieces of a snapshot, in order. A stream that breaks off ends with an error, or lacks its last
+/// piece.
 pub type SnapshotStream = Pin<Box<dyn Stream<Item = Result<Bytes, Failure>> + Send>>;
 
 /// The sending side of a network.
 #[async_trait]
 pub trait PeerTransport: Send + Sync + 'static {
-    /// Queues an encoded batch of messages for a member. Never blocks; drops the batch if the member's queue is full or
-    /// it cannot be reached. Batches for one member usually arrive in order.
+    /// Queues an encoded batch of messages for a member. Never blocks; drops the batch if the
+    /// member's queue is full or it cannot be reached. Batches for one member usually arrive in
+    /// order.
     fn send(&self, group: &str, to: &Member, batch: Bytes);
 
     /// Streams a snapshot to a member. Returns `Ok` once the member has installed it.
@@ -44,8 +47,8 @@ pub trait PeerEndpoint: Send + Sync + 'static {
     /// `om` or `scm`.
     fn group(&self) -> &str;
 
-    /// Receives an encoded batch of messages. Refuses it if it is malformed, not from a member, or not for this
-    /// incarnation of this replica.
+    /// Receives an encoded batch of messages. Refuses it if it is malformed, not from a member, or
+    /// not for this incarnation of this replica.
     async fn receive(&self, batch: Bytes) -> Result<(), Failure>;
 
     /// Receives a snapshot. Returns once it is installed, or why it was not.

@@ -1,11 +1,13 @@
 //! Reads that wait for a quorum to confirm that this replica still leads.
 //!
-//! All reads that arrive before a round begins share it: one heartbeat to all peers with a context of its own. A round
-//! never answers a read that arrived after it began. Lost heartbeats do no harm, because raft repeats the newest
-//! context with every heartbeat, and its confirmation counts for all earlier rounds.
+//! All reads that arrive before a round begins share it: one heartbeat to all peers with a context
+//! of its own. A round never answers a read that arrived after it began. Lost heartbeats do no
+//! harm, because raft repeats the newest context with every heartbeat, and its confirmation counts
+//! for all earlier rounds.
 //!
 //! Invariants:
-//! * A read is answered only by a round that began after it, and only while this replica leads in the round's term.
+//! * A read is answered only by a round that began after it, and only while this replica leads in
+//!   the round's term.
 //!
 //! Not here: asking (see `driver`), the view that is then read (see `shared`).
 
@@ -72,11 +74,13 @@ impl Reads {
 
     /// Refuses all reads, because this replica does not lead.
     pub(crate) fn refuse(&mut self, hint: Option<u64>) {
-        let reads = self.rounds.drain(..).flat_map(|round| round.reads).chain(self.waiting.drain(..));
+        let reads =
+            self.rounds.drain(..).flat_map(|round| round.reads).chain(self.waiting.drain(..));
         reads.for_each(|read| answer(read, Err(ReadError::NotLeader { hint })));
     }
 
-    /// Answers the reads that have timed out. Their rounds stay, because raft may still confirm them.
+    /// Answers the reads that have timed out. Their rounds stay, because raft may still confirm
+    /// them.
     pub(crate) fn expire(&mut self, now: u64) {
         let lists = self.rounds.iter_mut().map(|round| &mut round.reads).chain([&mut self.waiting]);
         for list in lists {

@@ -11,9 +11,10 @@
 //!  DIR/reserve            bytes to give back when the disk is full (see `space`)
 //! ```
 //!
-//! A new replica begins with a durable `creating` and ends with a durable `identity`. Then `creating` is removed. So if
-//! both are missing, other files belong to a replica that lost something. It is never silently created again, because a
-//! replica that forgot its votes or its entries must not come back under its old id.
+//! A new replica begins with a durable `creating` and ends with a durable `identity`. Then
+//! `creating` is removed. So if both are missing, other files belong to a replica that lost
+//! something. It is never silently created again, because a replica that forgot its votes or its
+//! entries must not come back under its old id.
 //!
 //! Not here: what the files hold.
 
@@ -67,7 +68,8 @@ impl Replica {
         }
     }
 
-    /// Returns whether a replica was ever completed here. Refuses a directory that holds parts of one.
+    /// Returns whether a replica was ever completed here. Refuses a directory that holds parts of
+    /// one.
     pub(crate) fn exists(&self) -> Result<bool, OpenError> {
         let names = self.names()?;
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
@@ -112,18 +114,28 @@ impl Replica {
     /// Writes the identity file, whole or not at all.
     pub(crate) fn write_identity(&self, identity: Identity) -> Result<(), OpenError> {
         let disk = &*self.disk;
-        let file = disk.open(IDENTITY_NEW, OpenMode::Fresh).map_err(io_error("make", disk, IDENTITY_NEW))?;
-        file.write_at(0, &[&encode_identity(identity)]).map_err(io_error("write", disk, IDENTITY_NEW))?;
+        let file = disk.open(IDENTITY_NEW, OpenMode::Fresh).map_err(io_error(
+            "make",
+            disk,
+            IDENTITY_NEW,
+        ))?;
+        file.write_at(0, &[&encode_identity(identity)]).map_err(io_error(
+            "write",
+            disk,
+            IDENTITY_NEW,
+        ))?;
         file.sync_all().map_err(io_error("sync", disk, IDENTITY_NEW))?;
         disk.rename(IDENTITY_NEW, IDENTITY).map_err(io_error("rename", disk, IDENTITY_NEW))?;
         self.sync_names()
     }
 
-    /// Checks that the directory is complete and belongs to `expected`. Returns false if the identity file is damaged.
-    /// Then the state must say which replica this is.
+    /// Checks that the directory is complete and belongs to `expected`. Returns false if the
+    /// identity file is damaged. Then the state must say which replica this is.
     pub(crate) fn check(&self, expected: Identity) -> Result<bool, OpenError> {
         let disk = &*self.disk;
-        let file = disk.open(IDENTITY, OpenMode::Existing).map_err(|error| self.missing(IDENTITY, error))?;
+        let file = disk
+            .open(IDENTITY, OpenMode::Existing)
+            .map_err(|error| self.missing(IDENTITY, error))?;
         let bytes = file.read_at(0, IDENTITY_SIZE + 1).map_err(io_error("read", disk, IDENTITY))?;
         let found = match decode_identity(&bytes) {
             Ok(found) => Some(found),
@@ -182,13 +194,15 @@ fn is_ours(name: &str) -> bool {
     [STATE, STATE_NEW, RESERVE, IDENTITY_NEW].contains(&name) || is_log_file(name)
 }
 
-/// Returns the cluster whose replica a directory holds, or `None` if it holds none that this program can read.
+/// Returns the cluster whose replica a directory holds, or `None` if it holds none that this
+/// program can read.
 pub fn cluster_of(disk: &dyn DiskIo) -> Option<Uuid> {
     let bytes = disk.open(IDENTITY, OpenMode::Existing).ok()?.read_at(0, IDENTITY_SIZE + 1).ok()?;
     Some(decode_identity(&bytes).ok()?.cluster_id)
 }
 
-/// Encodes magic, format u32, zero u32, cluster id, raft id u64, zero u32, crc32c of all before it u32.
+/// Encodes magic, format u32, zero u32, cluster id, raft id u64, zero u32, crc32c of all before it
+/// u32.
 fn encode_identity(identity: Identity) -> Vec<u8> {
     let mut out = Vec::with_capacity(IDENTITY_SIZE);
     out.extend_from_slice(MAGIC);
@@ -202,7 +216,8 @@ fn encode_identity(identity: Identity) -> Vec<u8> {
     out
 }
 
-/// Decodes an identity. The error is the format of a file that this program does not know, if it is an identity at all.
+/// Decodes an identity. The error is the format of a file that this program does not know, if it is
+/// an identity at all.
 fn decode_identity(bytes: &[u8]) -> Result<Identity, Option<u32>> {
     let Some((checked, crc)) = bytes.split_last_chunk::<4>() else { return Err(None) };
     if crc_fast::crc32_iscsi(checked).to_le_bytes() != *crc
@@ -316,7 +331,8 @@ mod tests {
             let simulated = SimulatedDisk::new(1 << 20);
             let disk: Arc<dyn DiskIo> = Arc::new(simulated.clone());
             simulated.crash_after(operations, operations);
-            let made = Replica::lock(&disk).and_then(|replica| replica.create(identity(), || fill(&disk)));
+            let made =
+                Replica::lock(&disk).and_then(|replica| replica.create(identity(), || fill(&disk)));
             if simulated.cancel_crash() {
                 made.unwrap();
                 return;
@@ -333,7 +349,8 @@ mod tests {
 
     #[test]
     fn identity_has_the_documented_bytes() {
-        let text: String = encode_identity(identity()).iter().map(|byte| format!("{byte:02x}")).collect();
+        let text: String =
+            encode_identity(identity()).iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
             text,
             "465a5245504c49430100000000000000000000000000000000000000000012340300000000000000000000001e8bb7ff"

@@ -6,8 +6,8 @@
 //!  entries may be lost, the replica has peers                the start is refused; the replica must be replaced
 //! ```
 //!
-//! A replica with peers is never cut back. Its peers count it for entries that it would no longer hold, and it could
-//! vote twice in one term.
+//! A replica with peers is never cut back. Its peers count it for entries that it would no longer
+//! hold, and it could vote twice in one term.
 //!
 //! Not here: reading the log (see `log::survey`), what the commands mean (the service).
 
@@ -46,8 +46,8 @@ pub(crate) fn open_log(
     tracing::warn!(
         group = %config.name,
         damage,
-        "the log was damaged, and nothing is lost: the state holds what the damage hit. A new log takes its place. Look after \
-         the disk"
+        "the log was damaged, and nothing is lost: the state holds what the damage hit. A new \
+         log takes its place. Look after the disk"
     );
     // The old segments hold nothing that is still needed.
     for name in survey.begin_anew(config, None)? {
@@ -58,11 +58,15 @@ pub(crate) fn open_log(
     Ok(SegmentedLog::open(config.clone())?)
 }
 
-/// Returns whether the replica has no peers, neither in its state nor by a change that its log still holds.
+/// Returns whether the replica has no peers, neither in its state nor by a change that its log
+/// still holds.
 fn is_alone(survey: &Survey, raft_id: u64, progress: &Progress) -> bool {
-    let membership = Membership::new(progress.conf_state.clone(), &progress.members, &progress.former);
-    let changes =
-        survey.kept().chain(survey.beyond()).any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
+    let membership =
+        Membership::new(progress.conf_state.clone(), &progress.members, &progress.former);
+    let changes = survey
+        .kept()
+        .chain(survey.beyond())
+        .any(|entry| entry.get_entry_type() != EntryType::EntryNormal);
     membership.is_alone(raft_id) && !changes
 }
 
@@ -137,8 +141,8 @@ impl Stopped {
         OpenError::of_recovery(std::path::PathBuf::from(self.log_config.disk.name()), source)
     }
 
-    /// Cuts the log at the first missing entry and appends `command`, with which the service makes up for the loss.
-    /// Returns the names under which the damaged files are kept in the directory.
+    /// Cuts the log at the first missing entry and appends `command`, with which the service makes
+    /// up for the loss. Returns the names under which the damaged files are kept in the directory.
     ///
     /// # Errors
     /// If the directory cannot be written. It is then as before, or cut.

@@ -42,14 +42,16 @@ pub(crate) enum Input<R> {
     Transfer(u64, ChangeReply),
     /// A snapshot lies beside the state, complete and durable.
     Install(Box<Install>),
-    /// The outcome for a snapshot to a peer: the peer's raft id, the number of the send, and the event.
+    /// The outcome for a snapshot to a peer: the peer's raft id, the number of the send, and the
+    /// event.
     Send(u64, u64, SendEvent),
     /// Another process may run under a peer's raft id, so the peer's address is to be asked.
     Ask(Question),
     /// A peer asks which process runs here. The number goes back to it.
     Asked(Box<Member>, u64),
     Tick,
-    /// Something that the raft thread looks at has changed: apply has room again, or made a checkpoint.
+    /// Something that the raft thread looks at has changed: apply has room again, or made a
+    /// checkpoint.
     Wake,
     Stop,
 }
@@ -174,7 +176,8 @@ impl Shared {
         crate::abort::condemn(&self.name, &*self.disk, why)
     }
 
-    /// Called by the raft thread: notes which replica leads. A new leader has to apply an entry of its term first.
+    /// Called by the raft thread: notes which replica leads. A new leader has to apply an entry of
+    /// its term first.
     pub(crate) fn note_leader(&self, term: u64, leader: u64, leader_term: u64) {
         let sender = self.leadership.lock();
         if self.leader_term.swap(leader_term, Ordering::AcqRel) != leader_term {
@@ -189,7 +192,8 @@ impl Shared {
         );
     }
 
-    /// Called by the apply thread when an entry of this term is applied. Returns whether this replica leads since then.
+    /// Called by the apply thread when an entry of this term is applied. Returns whether this
+    /// replica leads since then.
     pub(crate) fn note_applied_term(&self, applied_term: u64) -> bool {
         let sender = self.leadership.lock();
         let leads = self.leader_term.load(Ordering::Acquire) == applied_term;
@@ -253,8 +257,8 @@ impl Shared {
         }
     }
 
-    /// Drops the shared view. Called after a batch is committed and before its replies leave, because a reader that
-    /// comes after a reply must see the write.
+    /// Drops the shared view. Called after a batch is committed and before its replies leave,
+    /// because a reader that comes after a reply must see the write.
     pub(crate) fn expire_view(&self) {
         let expired = self.view.lock().take();
         drop(expired);
@@ -271,7 +275,8 @@ impl Shared {
     pub(crate) fn close(&self) {
         let db = self.db.write().take();
         self.expire_view();
-        // This closes it for views that are still held, too, because another process may take the file now.
+        // This closes it for views that are still held, too, because another process may take the
+        // file now.
         if let Some(db) = db {
             db.close();
         }

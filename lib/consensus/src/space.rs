@@ -1,8 +1,9 @@
 //! Room on the disk: what is refused when it runs out, so that deleting still works.
 //!
-//! A full service must still read and delete, and deleting writes too: a log entry and rows of the state. The log keeps
-//! a spare segment for that (see `log`). The state file grows in pieces that are allocated before they are written. If
-//! the file system has nothing left, a *reserve* file is shortened to make room for them:
+//! A full service must still read and delete, and deleting writes too: a log entry and rows of the
+//! state. The log keeps a spare segment for that (see `log`). The state file grows in pieces that
+//! are allocated before they are written. If the file system has nothing left, a *reserve* file is
+//! shortened to make room for them:
 //!
 //! ```text
 //!  free bytes     >= disk_free_min and reserve whole     everything passes
@@ -10,8 +11,8 @@
 //!                 reserve less than half                 nothing; reads go on
 //! ```
 //!
-//! The lower half of the reserve is for rows of commands that were already accepted, because the state file's writes
-//! wait in its cache. The reserve is filled up again as soon as there is room.
+//! The lower half of the reserve is for rows of commands that were already accepted, because the
+//! state file's writes wait in its cache. The reserve is filled up again as soon as there is room.
 //!
 //! Not here: who asks (see `driver`).
 
@@ -67,8 +68,12 @@ impl Reserve {
     pub(crate) fn open(disk: &Arc<dyn DiskIo>, size: u64) -> io::Result<Reserve> {
         let file = disk.open(RESERVE, OpenMode::Either)?;
         let left = file.length()?;
-        let reserve =
-            Reserve { disk: Arc::clone(disk), file: Mutex::new(file), size, left: AtomicU64::new(left) };
+        let reserve = Reserve {
+            disk: Arc::clone(disk),
+            file: Mutex::new(file),
+            size,
+            left: AtomicU64::new(left),
+        };
         if left > size {
             reserve.file.lock().set_length(size)?;
             reserve.left.store(size, Ordering::Release);
@@ -77,7 +82,8 @@ impl Reserve {
         Ok(reserve)
     }
 
-    /// Checks the disk and returns which commands may pass. Refills the reserve if that leaves `free_min` bytes.
+    /// Checks the disk and returns which commands may pass. Refills the reserve if that leaves
+    /// `free_min` bytes.
     pub(crate) fn admission(&self, free_min: u64) -> io::Result<Admission> {
         self.refill(free_min)?;
         let left = self.left.load(Ordering::Acquire);

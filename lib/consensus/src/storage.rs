@@ -1,7 +1,8 @@
 //! Raft's view of the log: a [`raft::Storage`] over a [`Log`] with the newest entries in memory.
 //!
-//! Raft reads an entry three times within a millisecond: when it is appended, when it is committed, and (later, with
-//! peers) when it is sent. So entries stay in memory until they are handed to apply. Older ones come from the log.
+//! Raft reads an entry three times within a millisecond: when it is appended, when it is committed,
+//! and (later, with peers) when it is sent. So entries stay in memory until they are handed to
+//! apply. Older ones come from the log.
 //!
 //! Invariants:
 //! * Raft gets only the errors that it can handle. A log that cannot be read ends the process.
@@ -21,9 +22,11 @@ use crate::log::Log;
 pub(crate) struct LogStore {
     group: String,
     log: Box<dyn Log>,
-    /// The newest entries, contiguous up to the log's end. Those that were handed to apply are dropped.
+    /// The newest entries, contiguous up to the log's end. Those that were handed to apply are
+    /// dropped.
     recent: VecDeque<Entry>,
-    /// What the next batch will write. Raft reports a new commit index after the batch that raised it.
+    /// What the next batch will write. Raft reports a new commit index after the batch that raised
+    /// it.
     hard_state: HardState,
     conf_state: ConfState,
     desk: RefCell<Desk>,
@@ -39,9 +42,14 @@ pub(crate) struct Desk {
 }
 
 impl LogStore {
-    /// Creates a store over an opened log. `hard_state` is the log's with the commit index raised to what the state has
-    /// applied. `conf_state` is the membership at the applied index.
-    pub(crate) fn new(group: &str, log: Box<dyn Log>, hard_state: HardState, conf_state: ConfState) -> Self {
+    /// Creates a store over an opened log. `hard_state` is the log's with the commit index raised
+    /// to what the state has applied. `conf_state` is the membership at the applied index.
+    pub(crate) fn new(
+        group: &str,
+        log: Box<dyn Log>,
+        hard_state: HardState,
+        conf_state: ConfState,
+    ) -> Self {
         let (recent, desk) = (VecDeque::new(), RefCell::default());
         LogStore { group: group.to_owned(), log, recent, hard_state, conf_state, desk }
     }
@@ -51,14 +59,16 @@ impl LogStore {
         self.desk.get_mut()
     }
 
-    /// Discards all entries, because the state came from a snapshot and is durable. Durable when it returns.
+    /// Discards all entries, because the state came from a snapshot and is durable. Durable when it
+    /// returns.
     pub(crate) fn restart_at(&mut self, index: u64, term: u64, hard_state: &HardState) {
         self.hard_state = hard_state.clone();
         if wire::planted::snapshot_forgets_vote() {
             self.hard_state = HardState { term, commit: index, ..HardState::default() };
         }
         self.recent.clear();
-        let noted = self.log.reset(index, term).and_then(|()| self.log.append(&[], &self.hard_state));
+        let noted =
+            self.log.reset(index, term).and_then(|()| self.log.append(&[], &self.hard_state));
         // What the log held before is of no further use.
         let noted = noted.and_then(|()| self.log.sync()).and_then(|()| self.log.compact(index));
         if let Err(error) = noted {
@@ -67,7 +77,12 @@ impl LogStore {
     }
 
     /// Appends what a Ready holds, and makes it durable if `must_sync` is set.
-    pub(crate) fn persist(&mut self, entries: Vec<Entry>, hard_state: Option<&HardState>, must_sync: bool) {
+    pub(crate) fn persist(
+        &mut self,
+        entries: Vec<Entry>,
+        hard_state: Option<&HardState>,
+        must_sync: bool,
+    ) {
         if let Some(hard_state) = hard_state {
             self.hard_state = hard_state.clone();
         }
@@ -91,13 +106,15 @@ impl LogStore {
         }
     }
 
-    /// Notes a commit index for the next batch to write. No sync is needed: a start raises it to what was applied.
+    /// Notes a commit index for the next batch to write. No sync is needed: a start raises it to
+    /// what was applied.
     pub(crate) fn set_commit(&mut self, commit: u64) {
         self.hard_state.commit = commit;
     }
 
-    /// Writes a record behind the last entries, which says that they were durable. After a kill, damage to them is then
-    /// noticed. It is not synced, so after a power cut the damage may pass for an unfinished batch.
+    /// Writes a record behind the last entries, which says that they were durable. After a kill,
+    /// damage to them is then noticed. It is not synced, so after a power cut the damage may pass
+    /// for an unfinished batch.
     pub(crate) fn witness(&mut self) {
         if let Err(error) = self.log.append(&[], &self.hard_state) {
             fatal(&self.group, "cannot append to the log", &error);
@@ -180,8 +197,8 @@ impl Storage for LogStore {
         Ok(self.log.last_index())
     }
 
-    /// Returns the snapshot that the driver has made for a peer that has fallen behind. If there is none yet, raft asks
-    /// again.
+    /// Returns the snapshot that the driver has made for a peer that has fallen behind. If there is
+    /// none yet, raft asks again.
     fn snapshot(&self, _request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let mut desk = self.desk.borrow_mut();
         if let Some(metadata) = desk.made.get(&to) {

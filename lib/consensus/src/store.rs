@@ -1,7 +1,9 @@
-//! Rows: tables of byte keys and byte values over redb, with a checksum per row and a hash over all rows.
+//! Rows: tables of byte keys and byte values over redb, with a checksum per row and a hash over all
+//! rows.
 //!
-//! A state machine reads through [`Rows`], writes through [`WriteBatch`], and never sees redb itself. The wrapper adds
-//! two things that redb lacks, a checksum of each row and a hash over all rows:
+//! A state machine reads through [`Rows`], writes through [`WriteBatch`], and never sees redb
+//! itself. The wrapper adds two things that redb lacks, a checksum of each row and a hash over all
+//! rows:
 //!
 //! ```text
 //! stored value:  +-----------------------------+---------------+
@@ -10,15 +12,17 @@
 //! row:           table name | 0x00 | row key length, u32 LE | row key | value
 //! ```
 //!
-//! A row that does not fit its checksum is [`StoreError::Corrupt`]. The others stay readable. Damage to anything but
-//! rows never gets here (see `state`). The *state hash* is the sum mod 2^128 of xxh3-128 over the same bytes of every
-//! row. It does not depend on the order of writes, so two hashes per write keep it up to date. Equal hashes on two
-//! replicas mean equal rows.
+//! A row that does not fit its checksum is [`StoreError::Corrupt`]. The others stay readable.
+//! Damage to anything but rows never gets here (see `state`). The *state hash* is the sum mod 2^128
+//! of xxh3-128 over the same bytes of every row. It does not depend on the order of writes, so two
+//! hashes per write keep it up to date. Equal hashes on two replicas mean equal rows.
 //!
 //! Invariants:
-//! * A row is written or replaced only if what it replaces was readable. Otherwise the hash could not be updated.
-//!   [`WriteBatch::discard`] is the only way to remove a corrupt row. It computes the hash anew.
-//! * [`WriteBatch::rollback_entry`] leaves rows and hash as they were at [`WriteBatch::begin_entry`].
+//! * A row is written or replaced only if what it replaces was readable. Otherwise the hash could
+//!   not be updated. [`WriteBatch::discard`] is the only way to remove a corrupt row. It computes
+//!   the hash anew.
+//! * [`WriteBatch::rollback_entry`] leaves rows and hash as they were at
+//!   [`WriteBatch::begin_entry`].
 //!
 //! Not here: when a batch becomes durable (see `state`), what the rows mean (the state machine).
 
@@ -50,8 +54,8 @@ pub struct Table {
 }
 
 impl Table {
-    /// Creates a table from its position in [`StateMachine::TABLES`](crate::StateMachine::TABLES) and its name. The
-    /// name is part of the file format and never changes.
+    /// Creates a table from its position in [`StateMachine::TABLES`](crate::StateMachine::TABLES)
+    /// and its name. The name is part of the file format and never changes.
     pub const fn new(index: usize, name: &'static str) -> Table {
         Table { index, name }
     }
@@ -89,7 +93,8 @@ pub trait Rows {
     /// If the row is corrupt or the file fails.
     fn get(&self, table: Table, row_key: &[u8]) -> Result<Option<Vec<u8>>, StoreError>;
 
-    /// Calls `visit` for the rows in `[from, to)`, ascending, until it breaks. `None` stands for the table's end.
+    /// Calls `visit` for the rows in `[from, to)`, ascending, until it breaks. `None` stands for
+    /// the table's end.
     ///
     /// # Errors
     /// If a row in between is corrupt or the file fails.
@@ -125,7 +130,12 @@ pub trait Rows {
     ///
     /// # Errors
     /// If that row is corrupt or the file fails.
-    fn seek(&self, table: Table, from: &[u8], to: Option<&[u8]>) -> Result<Option<Row>, StoreError> {
+    fn seek(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: Option<&[u8]>,
+    ) -> Result<Option<Row>, StoreError> {
         let mut found = None;
         self.scan(table, from, to, &mut |row_key, value| {
             found = Some((row_key.to_vec(), value.to_vec()));
@@ -138,7 +148,12 @@ pub trait Rows {
     ///
     /// # Errors
     /// If that row is corrupt or the file fails.
-    fn seek_back(&self, table: Table, from: &[u8], to: Option<&[u8]>) -> Result<Option<Row>, StoreError> {
+    fn seek_back(
+        &self,
+        table: Table,
+        from: &[u8],
+        to: Option<&[u8]>,
+    ) -> Result<Option<Row>, StoreError> {
         let mut found = None;
         self.scan_back(table, from, to, &mut |row_key, value| {
             found = Some((row_key.to_vec(), value.to_vec()));
@@ -174,7 +189,11 @@ struct Undo {
 }
 
 impl<'t> WriteBatch<'t> {
-    pub(crate) fn new(txn: &'t redb::WriteTransaction, declared: &'static [Table], state_hash: u128) -> Self {
+    pub(crate) fn new(
+        txn: &'t redb::WriteTransaction,
+        declared: &'static [Table],
+        state_hash: u128,
+    ) -> Self {
         let open = declared.iter().map(|_| OnceCell::new()).collect();
         WriteBatch {
             txn,
@@ -200,15 +219,18 @@ impl<'t> WriteBatch<'t> {
     /// If the row it replaces is corrupt (nothing is changed then) or the file fails.
     pub fn put(&mut self, table: Table, row_key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         let mut scratch = std::mem::take(&mut self.scratch);
-        // The stored value is laid out behind the row bytes, so that one buffer serves hash, CRC and redb.
+        // The stored value is laid out behind the row bytes, so that one buffer serves hash, CRC
+        // and redb.
         row_bytes(&mut scratch, table.name, row_key, value);
         let row_size = scratch.len();
         let crc = crc_fast::crc32_iscsi(&scratch);
         let hash = xxh3_128(&scratch);
         scratch.extend_from_slice(&crc.to_le_bytes());
         scratch.extend_from_slice(value);
-        let replaced =
-            self.opened(table)?.insert(row_key, &scratch[row_size..])?.map(|guard| guard.value().to_vec());
+        let replaced = self
+            .opened(table)?
+            .insert(row_key, &scratch[row_size..])?
+            .map(|guard| guard.value().to_vec());
         let outcome = self.account_replaced(table, row_key, replaced, &mut scratch);
         self.scratch = scratch;
         outcome?;
@@ -233,8 +255,9 @@ impl<'t> WriteBatch<'t> {
 
     /// Deletes a row even if it is corrupt. Returns whether there was one.
     ///
-    /// What a corrupt row added to the state hash is unknown, so the hash is computed anew from all readable rows. That
-    /// takes about a second per million rows, so use this only for repairs that an operator asks for.
+    /// What a corrupt row added to the state hash is unknown, so the hash is computed anew from all
+    /// readable rows. That takes about a second per million rows, so use this only for repairs that
+    /// an operator asks for.
     ///
     /// # Errors
     /// If the file fails.
@@ -244,7 +267,8 @@ impl<'t> WriteBatch<'t> {
             Err(StoreError::Corrupt { row_key, .. }) => row_key,
             outcome => return outcome,
         };
-        let stored = self.opened(table)?.remove(row_key.as_slice())?.map(|guard| guard.value().to_vec());
+        let stored =
+            self.opened(table)?.remove(row_key.as_slice())?.map(|guard| guard.value().to_vec());
         self.undo.push(Undo { table, row_key, stored });
         self.written += 1;
         self.state_hash = self.hash_of_readable_rows()?;
@@ -292,7 +316,8 @@ impl<'t> WriteBatch<'t> {
         self.written
     }
 
-    /// Subtracts the replaced row from the hash and remembers it for a rollback. Puts it back if it is corrupt.
+    /// Subtracts the replaced row from the hash and remembers it for a rollback. Puts it back if it
+    /// is corrupt.
     fn account_replaced(
         &mut self,
         table: Table,
@@ -323,8 +348,9 @@ impl<'t> WriteBatch<'t> {
 
     /// Fails if a row that was not found exists under a damaged key.
     ///
-    /// A reader fails next to any damaged row. Here that would refuse every new row after it forever, in tables whose
-    /// keys ascend. So a neighbour counts only if its value fits its checksum under the key that was looked for.
+    /// A reader fails next to any damaged row. Here that would refuse every new row after it
+    /// forever, in tables whose keys ascend. So a neighbour counts only if its value fits its
+    /// checksum under the key that was looked for.
     fn check_missing(&self, table: Table, row_key: &[u8]) -> Result<(), StoreError> {
         if !self.health.is_some_and(Health::has_damaged_rows) {
             return Ok(());
@@ -398,8 +424,8 @@ impl Rows for WriteBatch<'_> {
     }
 }
 
-/// One read transaction. It shows the rows as they were after some batch. Hold it for seconds, not for minutes, because
-/// the pages that it can see are not reused in the meantime.
+/// One read transaction. It shows the rows as they were after some batch. Hold it for seconds, not
+/// for minutes, because the pages that it can see are not reused in the meantime.
 pub struct ReadView {
     // Fields are dropped in order, so tables and transaction come before the database.
     open: Vec<OnceLock<Option<OpenReadTable>>>,
@@ -420,7 +446,8 @@ impl ReadView {
         ReadView { open, txn, db, declared, applied_index: OnceLock::new() }
     }
 
-    /// Returns the last entry whose rows it shows, 0 for a store without a log. It tells a reader which state it saw.
+    /// Returns the last entry whose rows it shows, 0 for a store without a log. It tells a reader
+    /// which state it saw.
     ///
     /// # Errors
     /// If the store cannot be read.
@@ -496,7 +523,8 @@ impl Rows for ReadView {
     }
 }
 
-/// A store in memory for tests of state machines. Its rows are as in production, without raft and without a file.
+/// A store in memory for tests of state machines. Its rows are as in production, without raft and
+/// without a file.
 pub struct MemoryStore {
     db: redb::Database,
     tables: &'static [Table],
@@ -535,7 +563,8 @@ impl MemoryStore {
         self.state_hash
     }
 
-    /// Changes a row's stored bytes without fixing its checksum, as bit rot would. For tests of corrupt rows.
+    /// Changes a row's stored bytes without fixing its checksum, as bit rot would. For tests of
+    /// corrupt rows.
     pub fn corrupt_row(&mut self, table: Table, row_key: &[u8]) {
         let txn = self.db.begin_write().expect("memory does not fail");
         {
@@ -558,7 +587,8 @@ pub(crate) fn check_tables(tables: &[Table]) {
     }
 }
 
-/// Writes the bytes that checksum and hash cover. With the key's length, two different rows never give the same bytes.
+/// Writes the bytes that checksum and hash cover. With the key's length, two different rows never
+/// give the same bytes.
 fn row_bytes(out: &mut Vec<u8>, table: &str, row_key: &[u8], value: &[u8]) {
     out.clear();
     out.extend_from_slice(table.as_bytes());
@@ -611,7 +641,8 @@ fn get_row(
     }
 }
 
-/// Checks the rows beside a key that was not found, because a damaged one may be the row that was looked for.
+/// Checks the rows beside a key that was not found, because a damaged one may be the row that was
+/// looked for.
 fn check_beside(opened: &OpenReadTable, table: Table, row_key: &[u8]) -> Result<(), StoreError> {
     for row in rows_beside(opened, row_key)? {
         let (found, stored) = row?;
@@ -630,7 +661,8 @@ fn rows_beside<'o>(
     Ok(before.into_iter().chain(after))
 }
 
-/// Returns `[from, to)` as redb's bounds, or `None` if it is empty. redb must not get a reversed range.
+/// Returns `[from, to)` as redb's bounds, or `None` if it is empty. redb must not get a reversed
+/// range.
 fn bounds<'k>(from: &'k [u8], to: Option<&'k [u8]>) -> Option<Bounds<'k>> {
     match to {
         Some(to) if to <= from => None,
@@ -769,7 +801,10 @@ mod tests {
         let state_hash = store.state_hash();
         store.corrupt_row(FRUIT, b"banana");
         let view = store.view();
-        assert!(matches!(view.get(FRUIT, b"banana"), Err(StoreError::Corrupt { table: "fruit", .. })));
+        assert!(matches!(
+            view.get(FRUIT, b"banana"),
+            Err(StoreError::Corrupt { table: "fruit", .. })
+        ));
         assert_eq!(view.get(FRUIT, b"apple").unwrap().unwrap(), b"green");
         assert_eq!(view.get(FRUIT, b"cherry").unwrap().unwrap(), b"red");
         let refused = view.scan(FRUIT, b"", None, &mut |_, _| ControlFlow::Continue(()));

@@ -8,7 +8,8 @@
 //! A term that begins and ends between two looks is skipped, because only the newest state counts.
 //!
 //! Invariants:
-//! * `begun` returns only once an entry of the term is applied here, so that the daemon reads complete rows.
+//! * `begun` returns only once an entry of the term is applied here, so that the daemon reads
+//!   complete rows.
 //! * After `Follower::stop` nothing that it started still runs.
 //!
 //! Not here: who leads (`driver`), what a leader knows and does (the daemons).
@@ -28,7 +29,8 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Waits until the replica leads, and returns the term. Returns `None` after a stop, or once the group is gone.
+    /// Waits until the replica leads, and returns the term. Returns `None` after a stop, or once
+    /// the group is gone.
     pub async fn begun(&mut self) -> Option<u64> {
         tokio::select! {
             biased;
@@ -37,7 +39,8 @@ impl Terms {
         }
     }
 
-    /// Waits until the replica no longer leads `term`. Returns false after a stop, or once the group is gone.
+    /// Waits until the replica no longer leads `term`. Returns false after a stop, or once the
+    /// group is gone.
     pub async fn ended(&mut self, term: u64) -> bool {
         tokio::select! {
             biased;
@@ -69,7 +72,8 @@ impl Follower {
         self.stop.send_replace(true);
         let task = self.task.lock().take();
         if let Some(task) = task {
-            // A panic ends the process, or the simulator judges it. Log and state are closed in order all the same.
+            // A panic ends the process, or the simulator judges it. Log and state are closed in
+            // order all the same.
             let _ = task.await;
         }
     }
@@ -114,7 +118,8 @@ mod tests {
         assert_eq!(terms.recv().await, Some((2, false)));
         leadership.send_replace(leads(4, true));
         assert_eq!(terms.recv().await, Some((4, true)));
-        // Leadership is lost and won again between two looks. One term still ends, and the other begins.
+        // Leadership is lost and won again between two looks. One term still ends, and the other
+        // begins.
         leadership.send_replace(leads(6, true));
         assert_eq!(terms.recv().await, Some((4, false)));
         assert_eq!(terms.recv().await, Some((6, true)));

@@ -1,8 +1,9 @@
 //! A note in a group's directory that its replica is wrong and must not be opened again.
 //!
-//! A replica whose rows are damaged, or differ from those of most others, ends itself. A supervisor would start it
-//! again, and a replay repairs nothing. It would vote, perhaps lead, and answer from wrong rows until the fault is
-//! found again. So the note is durable before the process ends, and the next start is refused with the reason.
+//! A replica whose rows are damaged, or differ from those of most others, ends itself. A supervisor
+//! would start it again, and a replay repairs nothing. It would vote, perhaps lead, and answer from
+//! wrong rows until the fault is found again. So the note is durable before the process ends, and
+//! the next start is refused with the reason.
 //!
 //! Not here: how the fault is found (see `driver`, and the services).
 

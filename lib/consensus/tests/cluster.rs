@@ -7,10 +7,17 @@ mod common;
 use bytes::Bytes;
 use common::net::{Net, member};
 use common::{REGISTER, Registers};
-use consensus::{ChangeError, Group, GroupConfig, OpenError, PeerEndpoint, ProposeError, ReadError, Rows};
+use consensus::{
+    ChangeError, Group, GroupConfig, OpenError, PeerEndpoint, ProposeError, ReadError, Rows,
+};
 use wire::group::{MemberRole, MembershipChange};
 
-async fn set(net: &Net, group: &Group<Registers>, name: &str, value: &str) -> Result<String, ProposeError> {
+async fn set(
+    net: &Net,
+    group: &Group<Registers>,
+    name: &str,
+    value: &str,
+) -> Result<String, ProposeError> {
     net.during(group.propose(Bytes::from(format!("set {name} {value}")))).await
 }
 
@@ -77,7 +84,11 @@ async fn followers_take_no_commands_and_say_who_leads() {
         assert_eq!(group.member(leader), Some(member(leader)));
         assert_eq!(
             *group.leadership().borrow(),
-            consensus::Leadership { term: group.status().term, is_leading: false, leader: Some(leader) }
+            consensus::Leadership {
+                term: group.status().term,
+                is_leading: false,
+                leader: Some(leader)
+            }
         );
     }
 }
@@ -122,7 +133,10 @@ async fn an_overwritten_command_is_refused_for_certain() {
     let new = net.leader_among(&rest).await;
     net.heal();
     let outcome = net.during(lost).await;
-    assert!(matches!(outcome, Err(ProposeError::NotLeader { .. } | ProposeError::Unknown)), "{outcome:?}");
+    assert!(
+        matches!(outcome, Err(ProposeError::NotLeader { .. } | ProposeError::Unknown)),
+        "{outcome:?}"
+    );
     net.agree(&[1, 2, 3]).await;
     assert_eq!(get(&net, &new, "a").await.unwrap(), None);
 }
@@ -164,7 +178,8 @@ async fn one_way_cuts_leave_one_leader_that_works() {
     for other in &rest {
         net.cut(*other, id(&deaf));
     }
-    // It is heard but gets no answers. Another one leads before its check of the quorum (at least ten ticks) is over.
+    // It is heard but gets no answers. Another one leads before its check of the quorum (at least
+    // ten ticks) is over.
     net.ticks(10).await;
     let leads = |raft_id: &&u64| net.group(**raft_id).status().is_leader;
     let leader = net.group(*rest.iter().find(leads).expect("one of the others leads by now"));
@@ -194,7 +209,9 @@ async fn members_join_are_promoted_and_leave() {
     set(&net, &leader, "a", "alone").await.unwrap();
     for raft_id in [2, 3] {
         net.start(raft_id);
-        net.during(leader.change_membership(MembershipChange::AddLearner(member(raft_id)))).await.unwrap();
+        net.during(leader.change_membership(MembershipChange::AddLearner(member(raft_id))))
+            .await
+            .unwrap();
         net.agree(&[1, raft_id]).await;
         net.during(leader.change_membership(MembershipChange::Promote { raft_id })).await.unwrap();
         net.agree(&[1, raft_id]).await;
@@ -222,7 +239,9 @@ async fn members_join_are_promoted_and_leave() {
     net.isolate(5 - id(&next));
     net.ticks(7).await;
     let last = net
-        .during(next.change_membership(MembershipChange::Remove { raft_id: id(&next), force: false }))
+        .during(
+            next.change_membership(MembershipChange::Remove { raft_id: id(&next), force: false }),
+        )
         .await;
     assert!(matches!(last, Err(ChangeError::Refused(_))), "{last:?}");
     net.heal();
@@ -232,7 +251,9 @@ async fn members_join_are_promoted_and_leave() {
         .await
         .unwrap();
     let last = net
-        .during(next.change_membership(MembershipChange::Remove { raft_id: id(&next), force: true }))
+        .during(
+            next.change_membership(MembershipChange::Remove { raft_id: id(&next), force: true }),
+        )
         .await;
     assert!(matches!(last, Err(ChangeError::Refused(_))), "{last:?}");
     set(&net, &next, "a", "alone again").await.unwrap();
@@ -246,8 +267,9 @@ async fn a_leader_that_is_removed_under_load_goes_at_once() {
     // Entries behind the change are committed after the leader has ceased to be a member.
     let change = MembershipChange::Remove { raft_id: gone, force: false };
     let writes = (0..64).map(|number| leader.propose(Bytes::from(format!("set busy {number}"))));
-    let both =
-        async { tokio::join!(leader.change_membership(change), futures_util::future::join_all(writes)) };
+    let both = async {
+        tokio::join!(leader.change_membership(change), futures_util::future::join_all(writes))
+    };
     let (removed, _) = net.during(both).await;
     removed.unwrap();
     let next = net.leader_among(&others(&[1, 2, 3], gone)).await;
@@ -312,13 +334,20 @@ async fn a_copied_replica_never_counts_beside_the_one_it_was_copied_from() {
     let copy = net.start_elsewhere(COPY, copied, dir);
     let (term, applied) = (leader.status().term, copy.status().applied_index);
     net.ticks(100).await;
-    assert!(leader.status().is_leader && leader.status().term == term, "its wish to lead disturbs nobody");
+    assert!(
+        leader.status().is_leader && leader.status().term == term,
+        "its wish to lead disturbs nobody"
+    );
     assert_eq!(copy.status().applied_index, applied, "nobody sends it anything");
     let home = member(copied).address;
     for observer in [id(&leader), third] {
         assert_eq!(address_of(&net.group(observer), copied), home.as_str());
-        let (_, _, packet) =
-            net.past().into_iter().rev().find(|(from, to, _)| (*from, *to) == (COPY, observer)).unwrap();
+        let (_, _, packet) = net
+            .past()
+            .into_iter()
+            .rev()
+            .find(|(from, to, _)| (*from, *to) == (COPY, observer))
+            .unwrap();
         let refused = net.group(observer).receive(packet).await.unwrap_err();
         assert!(refused.message.contains("stop one of the two"), "{refused}");
     }
@@ -351,7 +380,8 @@ async fn a_replica_and_its_copy_that_start_at_once_have_one_vote() {
     for raft_id in [1, 2, 3] {
         net.start(raft_id);
     }
-    // Each of them gets the others' packets. Those that accept the first process do not accept its copy.
+    // Each of them gets the others' packets. Those that accept the first process do not accept its
+    // copy.
     let leader = net.leader_among(&[1, 2, 3]).await;
     net.ticks(100).await;
     assert!(!copy.status().is_leader);
@@ -401,7 +431,8 @@ async fn the_vote_of_a_replica_that_has_restarted_under_a_leader_counts_at_once(
     for follower in followers {
         net.cut(follower, id(&leader));
     }
-    // A leader without answers asks the last one to lead, before any replica calls an election by itself.
+    // A leader without answers asks the last one to lead, before any replica calls an election by
+    // itself.
     net.ticks(10).await;
     let elected = net.group(again).status();
     assert_eq!((elected.is_leader, elected.term), (true, term + 1), "{third} has voted");
@@ -416,7 +447,8 @@ async fn a_learner_that_is_away_does_not_become_a_voter() {
     net.agree(&[1, 2]).await;
     net.isolate(2);
     net.ticks(10).await;
-    let promoted = net.during(leader.change_membership(MembershipChange::Promote { raft_id: 2 })).await;
+    let promoted =
+        net.during(leader.change_membership(MembershipChange::Promote { raft_id: 2 })).await;
     assert!(
         matches!(&promoted, Err(ChangeError::Refused(why)) if why.contains("does not answer")),
         "{promoted:?}"

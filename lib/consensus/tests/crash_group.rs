@@ -1,7 +1,7 @@
 //! Kills a process at every named step of the log and the state, again and again in one directory.
 //!
-//! After each death, every acknowledged command is there, at most one more of each proposer was applied, nothing was
-//! applied twice, and the state hash is that of the rows.
+//! After each death, every acknowledged command is there, at most one more of each proposer was
+//! applied, nothing was applied twice, and the state hash is that of the rows.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -35,7 +35,8 @@ const STEPS: &[&str] = &[
     "consensus_segment_recycled",
 ];
 
-/// The process that is killed. Its proposers count up, each in its register, and record what was acknowledged.
+/// The process that is killed. Its proposers count up, each in its register, and record what was
+/// acknowledged.
 #[test]
 fn child() {
     let Ok(dir) = std::env::var(DIR_VARIABLE) else { return };
@@ -43,7 +44,8 @@ fn child() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
     runtime.block_on(async move {
         let group = open(&dir.join("group")).await;
-        let acked = std::fs::OpenOptions::new().create(true).append(true).open(dir.join("acked")).unwrap();
+        let acked =
+            std::fs::OpenOptions::new().create(true).append(true).open(dir.join("acked")).unwrap();
         let acked = Arc::new(Mutex::new(acked));
         let mut tasks = Vec::new();
         for proposer in 0..PROPOSERS {
@@ -52,7 +54,11 @@ fn child() {
                 let from = value(read(&group, &format!("r{proposer}")).await);
                 for value in from + 1..from + ROUNDS {
                     ask(&group, &format!("set r{proposer} {value} {}", "x".repeat(120))).await;
-                    acked.lock().unwrap().write_all(format!("{proposer} {value}\n").as_bytes()).unwrap();
+                    acked
+                        .lock()
+                        .unwrap()
+                        .write_all(format!("{proposer} {value}\n").as_bytes())
+                        .unwrap();
                 }
             }));
         }
@@ -91,8 +97,10 @@ async fn check(dir: &Path, step: &str) {
         sum += found;
     }
     let view = group.read().await.unwrap();
-    let counted =
-        view.get(COUNTER, b"r").unwrap().map_or(0, |bytes| u64::from_be_bytes(bytes.try_into().unwrap()));
+    let counted = view
+        .get(COUNTER, b"r")
+        .unwrap()
+        .map_or(0, |bytes| u64::from_be_bytes(bytes.try_into().unwrap()));
     assert_eq!(counted, sum, "{step}: each command is applied once");
 
     let mut again = MemoryStore::new(Registers::TABLES);
@@ -156,8 +164,8 @@ fn a_panic_in_apply_ends_the_process() {
     assert_eq!(child.signal(), Some(SIGABRT));
 }
 
-/// Every step of this crate is in the list above. A snapshot comes from a peer, so the tests of `group` crash its
-/// installation, at every operation on the disk.
+/// Every step of this crate is in the list above. A snapshot comes from a peer, so the tests of
+/// `group` crash its installation, at every operation on the disk.
 #[test]
 fn no_step_is_left_out() {
     let named = wire::failpoint::NAMES.iter().filter(|name| name.starts_with("consensus_"));

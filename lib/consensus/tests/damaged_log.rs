@@ -1,5 +1,5 @@
-//! Flips one byte anywhere in the log of a group without peers. Either the group starts with everything, or it is
-//! refused and salvage brings back everything before the damage.
+//! Flips one byte anywhere in the log of a group without peers. Either the group starts with
+//! everything, or it is refused and salvage brings back everything before the damage.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -51,7 +51,11 @@ fn damaged_copy(from: &Path, place: usize) -> tempfile::TempDir {
 
 /// Returns settings under which nothing is checkpointed before the group is stopped.
 fn lazy(dir: &Path) -> GroupConfig {
-    GroupConfig { checkpoint_interval: Duration::from_secs(3600), checkpoint_rows: u64::MAX, ..config(dir) }
+    GroupConfig {
+        checkpoint_interval: Duration::from_secs(3600),
+        checkpoint_rows: u64::MAX,
+        ..config(dir)
+    }
 }
 
 async fn filled(dir: &Path) -> Group<Registers> {
@@ -120,9 +124,14 @@ async fn what_only_the_log_holds_is_salvaged_up_to_the_damage() {
                 expected = stopped.kept().count() as u64;
                 let lost = stopped.lost();
                 assert!(expected + lost.count.unwrap() >= REGISTERS, "byte {place}: {lost:?}");
-                assert!(expected + lost.readable.len() as u64 + 1 >= REGISTERS, "byte {place}: {lost:?}");
+                assert!(
+                    expected + lost.readable.len() as u64 + 1 >= REGISTERS,
+                    "byte {place}: {lost:?}"
+                );
                 let aside = stopped.salvage(b"set after loss".to_vec()).unwrap();
-                assert!(aside.iter().all(|name| copy.path().join(name).exists()) && !aside.is_empty());
+                assert!(
+                    aside.iter().all(|name| copy.path().join(name).exists()) && !aside.is_empty()
+                );
                 Group::open(lazy(copy.path()), Registers::new()).unwrap()
             }
         };

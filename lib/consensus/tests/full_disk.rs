@@ -1,7 +1,9 @@
-//! A file system that is really full: the group refuses what needs room, reads and deletes, and recovers by itself.
+//! A file system that is really full: the group refuses what needs room, reads and deletes, and
+//! recovers by itself.
 //!
-//! The test runs itself in a mount namespace of its own with a small tmpfs, which disappears with it. If the machine
-//! allows no such namespace, the test says so and does nothing. Admission itself is tested in `space`.
+//! The test runs itself in a mount namespace of its own with a small tmpfs, which disappears with
+//! it. If the machine allows no such namespace, the test says so and does nothing. Admission itself
+//! is tested in `space`.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -32,8 +34,8 @@ fn a_full_disk_refuses_reads_deletes_and_recovers() {
         eprintln!("no mount namespace on this machine: not tried on a full disk");
         return;
     }
-    let script =
-        "mount -t tmpfs -o size=24m tmpfs \"$1\" && exec \"$0\" --exact on_the_small_disk --nocapture";
+    let script = "mount -t tmpfs -o size=24m tmpfs \"$1\" && exec \"$0\" --exact \
+                  on_the_small_disk --nocapture";
     let output = Command::new("unshare")
         .args(["--user", "--map-root-user", "--mount", "sh", "-c", script])
         .arg(std::env::current_exe().unwrap())
@@ -45,11 +47,14 @@ fn a_full_disk_refuses_reads_deletes_and_recovers() {
     assert!(output.status.success(), "{text}");
 }
 
-/// Proposes until the disk is found to be full, or to have room again. The group checks it every 100 ms.
+/// Proposes until the disk is found to be full, or to have room again. The group checks it every
+/// 100 ms.
 async fn until_full(group: &Group<Registers>, full: bool) {
     let mut count = 0;
-    while matches!(group.propose(command(format!("set more{count} x"))).await, Err(ProposeError::Full))
-        != full
+    while matches!(
+        group.propose(command(format!("set more{count} x"))).await,
+        Err(ProposeError::Full)
+    ) != full
     {
         count = (count + 1) % 10;
         tokio::task::yield_now().await;
@@ -82,7 +87,8 @@ async fn on_the_small_disk() {
     for count in 0..900 {
         group.propose_freeing(command(format!("del r{count}"))).await.unwrap();
     }
-    // These commands pass although they write, until the reserve is used up: then a clear refusal and no crash.
+    // These commands pass although they write, until the reserve is used up: then a clear refusal
+    // and no crash.
     let mut written = 0;
     loop {
         match group.propose_freeing(command(format!("set w{written} {long}"))).await {

@@ -1,4 +1,5 @@
-//! Voters whose disks are full: no process ends, the others commit, and a voter that has room again goes on by itself.
+//! Voters whose disks are full: no process ends, the others commit, and a voter that has room again
+//! goes on by itself.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -28,7 +29,8 @@ struct Voters {
 
 impl Voters {
     fn new() -> Voters {
-        let disks: BTreeMap<_, _> = (1..=3).map(|raft_id| (raft_id, SimulatedDisk::new(ROOMY))).collect();
+        let disks: BTreeMap<_, _> =
+            (1..=3).map(|raft_id| (raft_id, SimulatedDisk::new(ROOMY))).collect();
         let adjust = |config: &mut GroupConfig| {
             config.disk_free_min_bytes = 1 << 20;
         };
@@ -51,7 +53,8 @@ impl Voters {
         self.net.during(group.propose(Bytes::from(text))).await
     }
 
-    /// Lets time pass until `wanted` is true. The log tries for room now and then by the machine's clock.
+    /// Lets time pass until `wanted` is true. The log tries for room now and then by the machine's
+    /// clock.
     async fn until(&self, mut wanted: impl FnMut() -> bool) {
         within_patience(async {
             while !wanted() {
@@ -90,14 +93,19 @@ async fn a_leader_without_room_hands_over_to_one_that_has_some() {
         while before.status().is_leader {
             let outcome = voters.set(&before, 0).await;
             assert!(
-                matches!(outcome, Ok(_) | Err(ProposeError::Yielding | ProposeError::NotLeader { .. })),
+                matches!(
+                    outcome,
+                    Ok(_) | Err(ProposeError::Yielding | ProposeError::NotLeader { .. })
+                ),
                 "others have room: {outcome:?}"
             );
         }
     })
     .await;
     voters
-        .until(|| voters.net.groups().iter().any(|group| group.status().is_leader && id(group) != full))
+        .until(|| {
+            voters.net.groups().iter().any(|group| group.status().is_leader && id(group) != full)
+        })
         .await;
     let leader = voters.net.leader().await;
     for count in 0..100 {
@@ -198,8 +206,8 @@ mod slow {
         }
         voters.fill(id(&leader));
         voters.net.ticks(20).await;
-        // These commands pass although they write, until the leader's reserve is used up too and the log has given back
-        // what it can.
+        // These commands pass although they write, until the leader's reserve is used up too and
+        // the log has given back what it can.
         let full = id(&leader);
         let write = async |leader: &Group<Registers>, count: usize| {
             let text = format!("set r{count} {}", "x".repeat(4000));
@@ -219,10 +227,12 @@ mod slow {
         }
         // Only the third one could take entries. As a leader it would commit no more.
         assert!(leader.status().is_leader);
-        let refused = voters.net.during(leader.propose_freeing(Bytes::from_static(b"del r0"))).await;
+        let refused =
+            voters.net.during(leader.propose_freeing(Bytes::from_static(b"del r0"))).await;
         assert!(matches!(refused, Err(ProposeError::Full)), "{refused:?}");
 
-        // Reads go on even if it is made to lead, because a term begins on disks that take no command.
+        // Reads go on even if it is made to lead, because a term begins on disks that take no
+        // command.
         let roomy = (1..=3).find(|raft_id| ![full, follower].contains(raft_id)).unwrap();
         voters.net.during(leader.transfer_leadership(roomy)).await.unwrap();
         let leader = voters.net.leader().await;

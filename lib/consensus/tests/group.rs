@@ -60,7 +60,8 @@ async fn many_proposers_share_the_log_and_everything_survives_restarts() {
                 let group = group.clone();
                 tokio::spawn(async move {
                     for count in 0..40 {
-                        ask(&group, &format!("set r{task}-{count} {round} {}", "x".repeat(100))).await;
+                        ask(&group, &format!("set r{task}-{count} {round} {}", "x".repeat(100)))
+                            .await;
                     }
                 })
             })
@@ -92,7 +93,10 @@ async fn many_proposers_share_the_log_and_everything_survives_restarts() {
 async fn a_directory_opens_once_and_for_its_own_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let group = open(dir.path()).await;
-    assert!(matches!(Group::open(config(dir.path()), Registers::new()), Err(OpenError::Locked { .. })));
+    assert!(matches!(
+        Group::open(config(dir.path()), Registers::new()),
+        Err(OpenError::Locked { .. })
+    ));
     group.shutdown().await;
     let mut other = config(dir.path());
     other.cluster_id = uuid::Uuid::from_u128(78);
@@ -218,7 +222,11 @@ async fn a_corrupt_row_fails_its_commands_and_no_others() {
     }
     let view = group.read().await.unwrap();
     assert!(view.get(REGISTER, b"banana").is_err());
-    assert_eq!(view.get(REGISTER, b"careless").unwrap(), None, "a failed command leaves nothing behind");
+    assert_eq!(
+        view.get(REGISTER, b"careless").unwrap(),
+        None,
+        "a failed command leaves nothing behind"
+    );
     assert_eq!(read(&group, "apple").await, Some("ripe".to_owned()));
     ask(&group, "set cherry eaten").await;
     group.shutdown().await;
@@ -237,7 +245,10 @@ async fn a_corrupt_counter_fails_only_the_commands_that_count_in_it() {
     rot(dir.path(), "counter", b"b");
     let group = open(dir.path()).await;
     let before = group.status().applied_index;
-    assert!(matches!(group.propose(command("set bean green")).await, Err(ProposeError::Corrupt { .. })));
+    assert!(matches!(
+        group.propose(command("set bean green")).await,
+        Err(ProposeError::Corrupt { .. })
+    ));
     ask(&group, "set almond brown").await;
     assert_eq!(read(&group, "bean").await, None);
     assert_eq!(read(&group, "almond").await, Some("brown".to_owned()));
@@ -283,8 +294,9 @@ async fn damage_is_refused_at_start_with_advice() {
 
 fn segments(root: &Path) -> Vec<std::path::PathBuf> {
     let paths = std::fs::read_dir(root).unwrap().map(|item| item.unwrap().path());
-    let mut segments: Vec<_> =
-        paths.filter(|path| path.file_name().unwrap().to_str().unwrap().starts_with("log.")).collect();
+    let mut segments: Vec<_> = paths
+        .filter(|path| path.file_name().unwrap().to_str().unwrap().starts_with("log."))
+        .collect();
     segments.sort();
     segments
 }

@@ -25,7 +25,12 @@ fn forgetful(config: &mut GroupConfig) {
     config.log_keep_entries = 20;
 }
 
-async fn set(net: &Net, group: &Group<Registers>, name: &str, value: &str) -> Result<String, ProposeError> {
+async fn set(
+    net: &Net,
+    group: &Group<Registers>,
+    name: &str,
+    value: &str,
+) -> Result<String, ProposeError> {
     net.during(group.propose(Bytes::from(format!("set {name} {value}")))).await
 }
 
@@ -100,7 +105,10 @@ async fn a_replica_that_dies_right_after_the_install_comes_back() {
     let (mut net, leader, away) = behind().await;
     let last = net.group(away).status().log_last_index;
     net.heal();
-    net.until("the install", || (net.group(away).status().log_first_index > last + 1).then_some(())).await;
+    net.until("the install", || {
+        (net.group(away).status().log_first_index > last + 1).then_some(())
+    })
+    .await;
     net.kill(away);
     assert!(net.group(away).status().applied_index > last);
     set(&net, &leader, "a", "after").await.unwrap();
@@ -114,12 +122,17 @@ async fn a_new_replica_joins_by_a_snapshot() {
     write_past(&net, &leader, 50).await;
     for raft_id in [2, 3] {
         net.start(raft_id);
-        net.during(leader.change_membership(MembershipChange::AddLearner(member(raft_id)))).await.unwrap();
+        net.during(leader.change_membership(MembershipChange::AddLearner(member(raft_id))))
+            .await
+            .unwrap();
         net.agree(&[1, raft_id]).await;
         net.during(leader.change_membership(MembershipChange::Promote { raft_id })).await.unwrap();
         net.agree(&[1, raft_id]).await;
         let info = net.group(raft_id).info();
-        assert!(info.log_first_index > 50 && info.members.iter().all(|info| info.role == MemberRole::Voter));
+        assert!(
+            info.log_first_index > 50
+                && info.members.iter().all(|info| info.role == MemberRole::Voter)
+        );
         assert_eq!(info.members.len() as u64, raft_id);
     }
     // The first one was never in an entry that the others have read.
@@ -187,7 +200,11 @@ async fn writes_go_on_while_a_snapshot_is_on_its_way() {
     assert!(leader.status().log_first_index <= index + 1, "it keeps what comes after the snapshot");
     net.hold_snapshots(false);
     net.agree(&[1, 2, 3]).await;
-    assert_eq!(net.snapshots().iter().filter(|(_, to, _)| *to == away).count(), 1, "one was enough");
+    assert_eq!(
+        net.snapshots().iter().filter(|(_, to, _)| *to == away).count(),
+        1,
+        "one was enough"
+    );
 }
 
 #[tokio::test]
@@ -199,11 +216,13 @@ async fn snapshots_for_others_are_refused() {
     assert_eq!(to, away);
     let nothing = || Box::pin(stream::iter([]));
     for raft_id in others(&[1, 2, 3], to) {
-        let refused = net.group(raft_id).receive_snapshot(head.clone(), nothing()).await.unwrap_err();
+        let refused =
+            net.group(raft_id).receive_snapshot(head.clone(), nothing()).await.unwrap_err();
         assert_eq!(refused.status, Status::Invalid, "{refused}");
     }
     for cut in [0, 3, 20, head.len() - 1] {
-        let refused = net.group(to).receive_snapshot(head.slice(..cut), nothing()).await.unwrap_err();
+        let refused =
+            net.group(to).receive_snapshot(head.slice(..cut), nothing()).await.unwrap_err();
         assert_eq!(refused.status, Status::Invalid, "cut at {cut}: {refused}");
     }
     // Only one snapshot is received at a time.
@@ -225,7 +244,8 @@ async fn a_lost_voter_is_replaced_by_a_new_one() {
     let lost = others(&[1, 2, 3], id(&leader))[0];
     net.stop(lost).await;
     write_past(&net, &leader, 20).await;
-    // Its machine is replaced: the old replica is removed, and a new one joins under an id that was never used.
+    // Its machine is replaced: the old replica is removed, and a new one joins under an id that was
+    // never used.
     let change = MembershipChange::Remove { raft_id: lost, force: false };
     net.during(leader.change_membership(change)).await.unwrap();
     net.start(4);
@@ -274,7 +294,8 @@ async fn a_backup_becomes_a_group_of_one_that_grows_again() {
     assert!(matches!(again, RestoreError::NotEmpty { .. }), "{again}");
     drop(config);
 
-    // It leads at once. The old members may still run, but neither side accepts the other's packets.
+    // It leads at once. The old members may still run, but neither side accepts the other's
+    // packets.
     net.start(9);
     let restored = net.leader_among(&[9]).await;
     assert_eq!(get(&net, &restored, "r0").await.as_deref(), Some("kept"));
@@ -298,8 +319,9 @@ async fn a_damaged_backup_makes_nothing() {
     }
     let bytes = backup_of(&leader);
     let config = net.config(9);
-    let restore =
-        |bytes: &[u8], config: &GroupConfig| consensus::restore::<Registers>(config, &mut &*bytes).map(drop);
+    let restore = |bytes: &[u8], config: &GroupConfig| {
+        consensus::restore::<Registers>(config, &mut &*bytes).map(drop)
+    };
     for at in (0..bytes.len()).step_by(23) {
         let mut damaged = bytes.clone();
         damaged[at] ^= 4;
@@ -309,12 +331,18 @@ async fn a_damaged_backup_makes_nothing() {
         assert!(restore(&bytes[..length], &config).is_err(), "cut at {length}");
     }
     let longer = [&bytes[..], b"x"].concat();
-    assert!(matches!(restore(&longer, &config), Err(RestoreError::Snapshot(SnapshotError::Damaged(_)))));
+    assert!(matches!(
+        restore(&longer, &config),
+        Err(RestoreError::Snapshot(SnapshotError::Damaged(_)))
+    ));
     let old_id = wire::group::Member { raft_id: 1, ..member(9) };
     let taken = GroupConfig { raft_id: 1, member: Some(old_id), ..config.clone() };
     assert!(matches!(restore(&bytes, &taken), Err(RestoreError::Taken { raft_id: 1 })));
     let foreign = GroupConfig { cluster_id: uuid::Uuid::from_u128(1), ..config.clone() };
-    assert!(matches!(restore(&bytes, &foreign), Err(RestoreError::Snapshot(SnapshotError::Foreign { .. }))));
+    assert!(matches!(
+        restore(&bytes, &foreign),
+        Err(RestoreError::Snapshot(SnapshotError::Foreign { .. }))
+    ));
     let other = GroupConfig { name: "other".to_owned(), ..config.clone() };
     assert!(matches!(restore(&bytes, &other), Err(RestoreError::Group { .. })));
     restore(&bytes, &config).unwrap();
@@ -418,7 +446,8 @@ async fn threads_of_a_server_do_the_same() {
     let mut count = 0;
     while leader.status().log_first_index <= last + 1 {
         count += 1;
-        let _ = leader.propose(Bytes::from(format!("set r{} {}", count % 9, "x".repeat(400)))).await;
+        let _ =
+            leader.propose(Bytes::from(format!("set r{} {}", count % 9, "x".repeat(400)))).await;
     }
     direct.away.store(0, Ordering::SeqCst);
     let behind = &groups[away as usize - 1];

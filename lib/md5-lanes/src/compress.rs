@@ -1,7 +1,8 @@
 //! MD5's compression function on vectors, each lane of which belongs to another message.
 //!
-//! `fearless_simd` compiles this for each kind of vector, and chooses one when the program runs. Everything
-//! here must be inlined into its call, or the compiler does not know which instructions it may use.
+//! `fearless_simd` compiles this for each kind of vector, and chooses one when the program runs.
+//! Everything here must be inlined into its call, or the compiler does not know which instructions
+//! it may use.
 
 use fearless_simd::prelude::*;
 use fearless_simd::{Level, Simd, dispatch};
@@ -11,8 +12,8 @@ use crate::Block;
 /// The largest number of lanes of any machine.
 pub(crate) const LANES_MAX: usize = 16;
 
-/// Returns the number of lanes of this machine's vectors. Returns 1 if it has none, because plain code is
-/// fastest with one message after the other.
+/// Returns the number of lanes of this machine's vectors. Returns 1 if it has none, because plain
+/// code is fastest with one message after the other.
 pub(crate) fn lanes() -> usize {
     #[inline(always)]
     fn lanes<S: Simd>(_: S) -> usize {
@@ -22,11 +23,18 @@ pub(crate) fn lanes() -> usize {
     if level.is_fallback() { 1 } else { dispatch!(level, simd => lanes(simd)).min(LANES_MAX) }
 }
 
-/// Compresses the blocks of each message into its state. All messages have the same number of blocks. Those
-/// after [`lanes`] are ignored.
-pub(crate) fn compress_together(states: &mut [[u32; 4]; LANES_MAX], blocks: &[&[Block]; LANES_MAX]) {
+/// Compresses the blocks of each message into its state. All messages have the same number of
+/// blocks. Those after [`lanes`] are ignored.
+pub(crate) fn compress_together(
+    states: &mut [[u32; 4]; LANES_MAX],
+    blocks: &[&[Block]; LANES_MAX],
+) {
     #[inline(always)]
-    fn natively<S: Simd>(simd: S, states: &mut [[u32; 4]; LANES_MAX], blocks: &[&[Block]; LANES_MAX]) {
+    fn natively<S: Simd>(
+        simd: S,
+        states: &mut [[u32; 4]; LANES_MAX],
+        blocks: &[&[Block]; LANES_MAX],
+    ) {
         compress::<S, S::u32s>(simd, states, blocks);
     }
     dispatch!(Level::new(), simd => natively(simd, states, blocks));
@@ -73,9 +81,9 @@ fn words<S: Simd, V: SimdInt<S, Element = u32>>(
         let (words, _) = blocks[first / 16][index].as_chunks();
         *vector = V::from_fn(simd, |lane| u32::from_le_bytes(words[first % 16 + lane]));
     }
-    // Now the number of the message is the upper part of an element's position, and that of the word the
-    // lower part. Interleaving the two halves moves the highest bit of each position to its end. After all
-    // bits of the message have moved, the parts are exchanged.
+    // Now the number of the message is the upper part of an element's position, and that of the
+    // word the lower part. Interleaving the two halves moves the highest bit of each position to
+    // its end. After all bits of the message have moved, the parts are exchanged.
     for _ in 0..V::LEN.ilog2() {
         let old = vectors;
         for pair in 0..8 {
@@ -128,7 +136,11 @@ mod tests {
     #[test]
     fn sixteen_lanes_work() {
         #[inline(always)]
-        fn sixteen<S: Simd>(simd: S, states: &mut [[u32; 4]; LANES_MAX], blocks: &[&[Block]; LANES_MAX]) {
+        fn sixteen<S: Simd>(
+            simd: S,
+            states: &mut [[u32; 4]; LANES_MAX],
+            blocks: &[&[Block]; LANES_MAX],
+        ) {
             compress::<S, u32x16<S>>(simd, states, blocks);
         }
         let bytes: Vec<u8> = (0..LANES_MAX * 192).map(|index| (index * index / 7) as u8).collect();

@@ -1,8 +1,9 @@
 //! Computes the MD5 of several messages at once.
 //!
-//! Each step of MD5 needs the result of the one before, so one message cannot use more than a small part of a
-//! core. Several messages can, because each is one lane of the core's vectors: eight with AVX2, sixteen with
-//! AVX-512, four elsewhere. All of them together take as long as one message alone.
+//! Each step of MD5 needs the result of the one before, so one message cannot use more than a small
+//! part of a core. Several messages can, because each is one lane of the core's vectors: eight with
+//! AVX2, sixteen with AVX-512, four elsewhere. All of them together take as long as one message
+//! alone.
 //!
 //! Not here: which messages are hashed together (`gateway::access::shared_md5`).
 
@@ -54,8 +55,8 @@ impl Md5 {
         digest
     }
 
-    /// Adds the next bytes, except for the whole blocks among them. The caller must compress the returned
-    /// blocks before it adds more.
+    /// Adds the next bytes, except for the whole blocks among them. The caller must compress the
+    /// returned blocks before it adds more.
     fn split<'a>(&mut self, mut data: &'a [u8]) -> &'a [Block] {
         let held = (self.length % 64) as usize;
         self.length += data.len() as u64;
@@ -81,8 +82,10 @@ pub fn messages_at_once() -> usize {
 /// Adds to each message its next pieces.
 pub fn update_together<T: AsRef<[u8]>>(messages: &mut [(Md5, Vec<T>)]) {
     for group in messages.chunks_mut(lanes()) {
-        let mut lanes: Vec<Lane<'_, T>> =
-            group.iter_mut().map(|(md5, pieces)| Lane { md5, blocks: &[], pieces: pieces.iter() }).collect();
+        let mut lanes: Vec<Lane<'_, T>> = group
+            .iter_mut()
+            .map(|(md5, pieces)| Lane { md5, blocks: &[], pieces: pieces.iter() })
+            .collect();
         loop {
             lanes.retain_mut(Lane::fill);
             match &mut lanes[..] {

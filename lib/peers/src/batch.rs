@@ -10,7 +10,8 @@ pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
 pub(crate) const BODY_BYTES_MAX: usize = BATCH_BYTES_MAX + LENGTH_BYTES;
 /// Bytes before a batch.
 const LENGTH_BYTES: usize = 4;
-/// Bytes after which a body takes no further batch, so that heartbeats do not wait behind it for long.
+/// Bytes after which a body takes no further batch, so that heartbeats do not wait behind it for
+/// long.
 const BODY_BYTES_ENOUGH: usize = 1 << 20;
 
 /// A body being put together.

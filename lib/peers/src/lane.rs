@@ -40,7 +40,8 @@ const LANES_MAX: usize = 64;
 const DELIVERY_DEADLINE: Duration = Duration::from_secs(1);
 /// The pause after the first failure. It doubles with each further one.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
-/// The longest pause. A member that comes back must hear from its leader before it calls an election.
+/// The longest pause. A member that comes back must hear from its leader before it calls an
+/// election.
 const PAUSE_LONGEST: Duration = Duration::from_millis(300);
 /// The time that a member has to install a snapshot after its last byte.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(300);
@@ -82,7 +83,12 @@ impl HttpPeers {
         };
         let _inside = self.runtime.enter();
         task::spawn(delivery.run());
-        Lane { address: to.address.clone(), incarnation: to.incarnation, batches: sender, queued_bytes }
+        Lane {
+            address: to.address.clone(),
+            incarnation: to.incarnation,
+            batches: sender,
+            queued_bytes,
+        }
     }
 }
 
@@ -90,13 +96,19 @@ impl HttpPeers {
 impl PeerTransport for HttpPeers {
     fn send(&self, group: &str, to: &Member, batch: Bytes) {
         if batch.len() > BATCH_BYTES_MAX {
-            tracing::error!(group, bytes = batch.len(), "a batch of messages is too long to be sent");
+            tracing::error!(
+                group,
+                bytes = batch.len(),
+                "a batch of messages is too long to be sent"
+            );
             return metrics::batches_dropped(group, "long", 1);
         }
         let mut lanes = self.lanes.lock();
         let place = (group.to_owned(), to.raft_id);
         let is_current = |lane: &Lane| {
-            lane.address == to.address && lane.incarnation == to.incarnation && !lane.batches.is_closed()
+            lane.address == to.address
+                && lane.incarnation == to.incarnation
+                && !lane.batches.is_closed()
         };
         if !lanes.get(&place).is_some_and(is_current) {
             if lanes.len() >= LANES_MAX {

@@ -5,8 +5,9 @@
 //!   driver --send_snapshot--------stream: POST /raft/v1/{group}/snapshot----------------> peer_router --> driver
 //! ```
 //!
-//! Messages may be lost. What does not fit its queue, or cannot be delivered at once, is dropped, and raft
-//! sends again what still matters. A snapshot is a request of its own, so that it never delays heartbeats.
+//! Messages may be lost. What does not fit its queue, or cannot be delivered at once, is dropped,
+//! and raft sends again what still matters. A snapshot is a request of its own, so that it never
+//! delays heartbeats.
 //!
 //! Invariants:
 //! * `send` never blocks and never waits for the network.
@@ -14,7 +15,8 @@
 //! * No byte of a call is read before its proof is checked.
 //! * A snapshot is never held in memory as a whole.
 //!
-//! Not here: what messages say (see `consensus`), how a connection is authenticated (see `client::http`).
+//! Not here: what messages say (see `consensus`), how a connection is authenticated (see
+//! `client::http`).
 
 mod batch;
 mod lane;

@@ -32,7 +32,8 @@ struct Served {
 
 impl Served {
     fn group(&self, name: &str) -> Result<Arc<dyn PeerEndpoint>, Failure> {
-        let absent = || Failure::new(Status::Retry, format!("no replica of group {name} runs here"));
+        let absent =
+            || Failure::new(Status::Retry, format!("no replica of group {name} runs here"));
         self.groups.get(name).cloned().ok_or_else(absent)
     }
 }
@@ -52,7 +53,8 @@ async fn take_messages(
     Path(group): Path<String>,
     request: Request<Body>,
 ) -> Response {
-    let (exchange, body) = match Exchange::receive(&served.verifier, request, BODY_BYTES_MAX).await {
+    let (exchange, body) = match Exchange::receive(&served.verifier, request, BODY_BYTES_MAX).await
+    {
         Ok(received) => received,
         Err(refusal) => return refusal,
     };
@@ -63,7 +65,8 @@ async fn take_messages(
         let group = served.group(&group)?;
         let mut outcome = Ok(());
         for batch in batches {
-            // A refused batch says nothing about the next one, because they may be of different terms.
+            // A refused batch says nothing about the next one, because they may be of different
+            // terms.
             let taken = group.receive(batch).await;
             outcome = outcome.and(taken);
         }

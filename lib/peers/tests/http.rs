@@ -116,9 +116,11 @@ async fn snapshot_streams_to_its_end_or_not_at_all() {
     assert_eq!(outcome, Err(failure));
 
     let body = stream::once(async { panic!("a refused snapshot is not read") });
-    let outcome = peers.send_snapshot("om", &to, Bytes::from_static(b"unwanted"), Box::pin(body)).await;
+    let outcome =
+        peers.send_snapshot("om", &to, Bytes::from_static(b"unwanted"), Box::pin(body)).await;
     assert_eq!(outcome.unwrap_err().status, Status::Refused);
     let body = stream::once(async { panic!("neither is one for another group") });
-    let outcome = peers.send_snapshot("scm", &to, Bytes::from_static(b"head"), Box::pin(body)).await;
+    let outcome =
+        peers.send_snapshot("scm", &to, Bytes::from_static(b"head"), Box::pin(body)).await;
     assert_eq!(outcome.unwrap_err().status, Status::Retry);
 }

@@ -1,5 +1,5 @@
-//! Tests every route of an internal listener, from the table. A call is refused and changes nothing if its
-//! proof is missing, wrong, of another cluster, too late, for another node, or already used.
+//! Tests every route of an internal listener, from the table. A call is refused and changes nothing
+//! if its proof is missing, wrong, of another cluster, too late, for another node, or already used.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation ends the test")]
 
@@ -13,9 +13,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::http::{
     DatanodeStub, GATEWAY_PATH, GatewayStub, OM_PATH, OM_RELAY_PATH, OmStub, PEER_MESSAGES_PATH,
-    PEER_SNAPSHOT_PATH, PING_PATH, READ_PATH, REPLICA_PATH, ROUTES, SCM_PATH, SCM_RELAY_PATH, ScmStub,
-    Transport, TransportConfig, Verifier, WRITE_PATH, datanode_router, gateway_router, om_relay_router,
-    om_router, scm_relay_router, scm_router,
+    PEER_SNAPSHOT_PATH, PING_PATH, READ_PATH, REPLICA_PATH, ROUTES, SCM_PATH, SCM_RELAY_PATH,
+    ScmStub, Transport, TransportConfig, Verifier, WRITE_PATH, datanode_router, gateway_router,
+    om_relay_router, om_router, scm_relay_router, scm_router,
 };
 use client::service::{
     CallError, ChunkStream, DatanodeService, GatewayService, OmService, ReplicaStream, ScmService,
@@ -134,7 +134,10 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
     match path {
         OM_PATH | OM_RELAY_PATH => {
             let make = if path == OM_PATH { OmStub::new } else { OmStub::through };
-            drop(call_om(&make(transport, peer), OpenSession { nonce: [0; 16], gateway: None }).await);
+            drop(
+                call_om(&make(transport, peer), OpenSession { nonce: [0; 16], gateway: None })
+                    .await,
+            );
         }
         SCM_PATH | SCM_RELAY_PATH => {
             let make = if path == SCM_PATH { ScmStub::new } else { ScmStub::through };
@@ -146,19 +149,29 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
             drop(call_gateway(&GatewayStub::new(transport, peer), request).await);
         }
         WRITE_PATH => {
-            let request =
-                WriteBlock { block: BLOCK, token: token(BlockOperation::Write), length: 5, is_exact: true };
-            drop(datanode.write_small_block(request, ChunkRun::new(Bytes::from_static(b"bytes"))).await);
+            let request = WriteBlock {
+                block: BLOCK,
+                token: token(BlockOperation::Write),
+                length: 5,
+                is_exact: true,
+            };
+            drop(
+                datanode
+                    .write_small_block(request, ChunkRun::new(Bytes::from_static(b"bytes")))
+                    .await,
+            );
         }
         READ_PATH => {
             let (token, digest) = (token(BlockOperation::Read), BlockDigest(1));
-            let request = ReadBlock { block: BLOCK, token, offset: 0, length: 5, block_length: 5, digest };
+            let request =
+                ReadBlock { block: BLOCK, token, offset: 0, length: 5, block_length: 5, digest };
             drop(datanode.read_block(request).await);
         }
         PING_PATH => drop(datanode.ping().await),
         REPLICA_PATH => {
             let token = token(BlockOperation::CopyReplica);
-            let request = FetchReplica { container: ContainerId(1), generation: Generation(1), token };
+            let request =
+                FetchReplica { container: ContainerId(1), generation: Generation(1), token };
             drop(datanode.fetch_replica(request).await);
         }
         PEER_MESSAGES_PATH => {
@@ -190,16 +203,22 @@ async fn captured(path: &'static str, config: TransportConfig) -> Vec<u8> {
     bytes
 }
 
-/// Returns whether a request is complete. Of one that streams, the head and the first chunk are enough.
+/// Returns whether a request is complete. Of one that streams, the head and the first chunk are
+/// enough.
 fn is_whole(bytes: &[u8]) -> bool {
-    let Some(head) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else { return false };
+    let Some(head) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else {
+        return false;
+    };
     let text = String::from_utf8_lossy(&bytes[..head]).to_lowercase();
     let body = &bytes[head + 4..];
     match text.lines().find_map(|line| line.strip_prefix("content-length: ")) {
         Some(length) => body.len() >= length.parse().unwrap(),
         None => {
-            let Some(end) = body.windows(2).position(|window| window == b"\r\n") else { return false };
-            let length = usize::from_str_radix(std::str::from_utf8(&body[..end]).unwrap(), 16).unwrap();
+            let Some(end) = body.windows(2).position(|window| window == b"\r\n") else {
+                return false;
+            };
+            let length =
+                usize::from_str_radix(std::str::from_utf8(&body[..end]).unwrap(), 16).unwrap();
             body.len() >= end + 2 + length + 2
         }
     }
@@ -271,7 +290,9 @@ async fn every_route_asks_for_a_proof_and_takes_it_once() {
             (
                 401,
                 "forged",
-                with_header(&genuine, "x-ferrozone-mac", |_| format!("x-ferrozone-mac: {}", "0".repeat(64))),
+                with_header(&genuine, "x-ferrozone-mac", |_| {
+                    format!("x-ferrozone-mac: {}", "0".repeat(64))
+                }),
             ),
             (
                 401,
@@ -283,13 +304,22 @@ async fn every_route_asks_for_a_proof_and_takes_it_once() {
                 "of another node",
                 with_header(&genuine, "x-ferrozone-from", |_| "x-ferrozone-from: m2".to_owned()),
             ),
-            (403, "another cluster", captured(path, TransportConfig::new(other_cluster, "m1")).await),
+            (
+                403,
+                "another cluster",
+                captured(path, TransportConfig::new(other_cluster, "m1")).await,
+            ),
             (
                 401,
                 "another key",
-                captured(path, TransportConfig::new(ClusterKey::new(key().id, [2; 32]), "m1")).await,
+                captured(path, TransportConfig::new(ClusterKey::new(key().id, [2; 32]), "m1"))
+                    .await,
             ),
-            (401, "expired", captured(path, TransportConfig { clock: Arc::new(OffClock), ..config() }).await),
+            (
+                401,
+                "expired",
+                captured(path, TransportConfig { clock: Arc::new(OffClock), ..config() }).await,
+            ),
         ];
         for (code, what, request) in refused {
             assert_eq!(status(&anyones, &request).await, code, "{path}, {what}");

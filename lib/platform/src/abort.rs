@@ -1,7 +1,7 @@
 //! Ends the process when it must not go on: after a failed sync, or when an invariant is broken.
 //!
-//! In production no destructor runs. In the simulator only the running node ends. None of its tasks is polled
-//! again, what it did not sync may be lost, and the simulator gets the reason.
+//! In production no destructor runs. In the simulator only the running node ends. None of its tasks
+//! is polled again, what it did not sync may be lost, and the simulator gets the reason.
 
 use std::cell::RefCell;
 use std::panic;

@@ -1,7 +1,7 @@
 //! A loop that owns its state and takes inputs from a bounded queue.
 //!
-//! In production it has its own thread, so that it may block in fsync. In the simulator it is a task. It
-//! never waits for time by itself. Time arrives as inputs (see [`ticks`]).
+//! In production it has its own thread, so that it may block in fsync. In the simulator it is a
+//! task. It never waits for time by itself. Time arrives as inputs (see [`ticks`]).
 //!
 //! Invariants:
 //! * Inputs are taken in order. All that are waiting are handed over together.
@@ -22,8 +22,8 @@ const INPUTS_MAX: usize = 4096;
 /// Resolves when the loop has ended and its state is dropped.
 pub type Ended = oneshot::Receiver<()>;
 
-/// Starts a loop named `name`. `step` gets all waiting inputs, at least one, and ends the loop with `Break`.
-/// The loop also ends when all senders are gone.
+/// Starts a loop named `name`. `step` gets all waiting inputs, at least one, and ends the loop with
+/// `Break`. The loop also ends when all senders are gone.
 ///
 /// # Errors
 /// If the system cannot start a thread.

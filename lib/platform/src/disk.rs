@@ -1,12 +1,12 @@
 //! Access to a disk: one directory of files that are written at offsets, punched and synced.
 //!
-//! Two traits separate the daemons from the operating system. So crash tests and the simulator can run the
-//! same code on a disk that forgets what was not synced (see `simulated`). The namespace is flat, because a
-//! disk has few names and none comes from users.
+//! Two traits separate the daemons from the operating system. So crash tests and the simulator can
+//! run the same code on a disk that forgets what was not synced (see `simulated`). The namespace is
+//! flat, because a disk has few names and none comes from users.
 //!
 //! Invariants of every implementation:
-//! * What was written before [`BlockFile::sync_data`] returned `Ok` survives a power cut. Of what was written
-//!   later, any part may survive, page by page.
+//! * What was written before [`BlockFile::sync_data`] returned `Ok` survives a power cut. Of what
+//!   was written later, any part may survive, page by page.
 //! * A name survives only after [`DiskIo::sync_names`].
 //!
 //! Not here: which files exist and what they contain.
@@ -64,7 +64,8 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
     /// Writes `parts`, one after the other, at `offset`.
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()>;
 
-    /// Allocates space. Bytes that were never written read as zeros. The file grows to the end of the range.
+    /// Allocates space. Bytes that were never written read as zeros. The file grows to the end of
+    /// the range.
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()>;
 
     /// Allocates space without moving the file's end. If the file system cannot, later
@@ -74,7 +75,8 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
     /// Frees the space of a range, which then reads as zeros.
     fn punch(&self, offset: u64, length: u64) -> io::Result<()>;
 
-    /// Hints that this range will not be written again, so that the system may begin to write it to the disk.
+    /// Hints that this range will not be written again, so that the system may begin to write it to
+    /// the disk.
     fn start_writeback(&self, _offset: u64, _length: u64) {}
 
     /// Makes all data written so far durable.
@@ -83,8 +85,8 @@ pub trait BlockFile: Debug + Send + Sync + 'static {
     /// Makes all data and the file's attributes (holes) durable.
     fn sync_all(&self) -> io::Result<()>;
 
-    /// Drops synced data from memory, from the beginning of the file to at least `end`, so that the next read
-    /// comes from the medium. Call it after a sync, to learn what the disk really has.
+    /// Drops synced data from memory, from the beginning of the file to at least `end`, so that the
+    /// next read comes from the medium. Call it after a sync, to learn what the disk really has.
     fn drop_cached(&self, _end: u64) -> io::Result<()> {
         Ok(())
     }
@@ -126,8 +128,9 @@ pub trait DiskIo: Debug + Send + Sync + 'static {
     fn room(&self) -> io::Result<Room>;
 }
 
-/// Whether an error is a problem of this process and says nothing about the disk or peer where it occurred:
-/// too many open files, too little memory, a signal. The same call succeeds once that has passed.
+/// Whether an error is a problem of this process and says nothing about the disk or peer where it
+/// occurred: too many open files, too little memory, a signal. The same call succeeds once that has
+/// passed.
 ///
 /// Code that draws a lasting conclusion from an error (a disk leaves service, a replica is damaged,
 /// a peer has failed) must check this first. Otherwise a client that uses up the open files takes
@@ -138,11 +141,14 @@ pub trait DiskIo: Debug + Send + Sync + 'static {
 pub fn is_of_process(error: &io::Error) -> bool {
     matches!(
         Errno::from_io_error(error),
-        Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS | Errno::INTR | Errno::AGAIN)
+        Some(
+            Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS | Errno::INTR | Errno::AGAIN
+        )
     )
 }
 
-/// Permissions of directories. Containers hold most objects unencrypted, so no other user may read them.
+/// Permissions of directories. Containers hold most objects unencrypted, so no other user may read
+/// them.
 const DIRECTORY_MODE: u32 = 0o700;
 
 /// Permissions of files. They protect a file even if its directory must stay open to others.
@@ -156,8 +162,8 @@ pub fn make_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)
 }
 
-/// Closes an existing directory to other users if `is_ours` holds for everything in it. Otherwise somebody
-/// else may need the directory open, and it stays as it is.
+/// Closes an existing directory to other users if `is_ours` holds for everything in it. Otherwise
+/// somebody else may need the directory open, and it stays as it is.
 pub fn close_to_others(path: &Path, is_ours: impl Fn(&DirEntry) -> bool) -> io::Result<()> {
     if std::fs::metadata(path)?.permissions().mode() & OTHERS == 0 {
         return Ok(());
@@ -192,12 +198,13 @@ impl Directory {
         Ok(Self { path: path.to_owned(), handle, lock })
     }
 
-    /// Like [`Self::open`], for a directory that holds only the files of a daemon: closes it to other users.
-    /// A directory with subdirectories has another purpose too, and stays as it is.
+    /// Like [`Self::open`], for a directory that holds only the files of a daemon: closes it to
+    /// other users. A directory with subdirectories has another purpose too, and stays as it is.
     pub fn open_own(path: &Path) -> io::Result<Self> {
         let directory = Self::open(path)?;
         close_to_others(path, |entry| {
-            entry.file_name() == LOST_AND_FOUND || entry.file_type().is_ok_and(|kind| kind.is_file())
+            entry.file_name() == LOST_AND_FOUND
+                || entry.file_type().is_ok_and(|kind| kind.is_file())
         })?;
         Ok(directory)
     }
@@ -274,14 +281,15 @@ impl DiskIo for Directory {
     }
 
     fn room(&self) -> io::Result<Room> {
-        // By path, because a handle would keep answering after the directory was unmounted or removed.
+        // By path, because a handle would keep answering after the directory was unmounted or
+        // removed.
         let stat = rustix::fs::statvfs(&self.path)?;
         Ok(room_of(stat.f_blocks, stat.f_bfree, stat.f_bavail, stat.f_frsize))
     }
 }
 
-/// Calculates the space from a file system's block counts. We cannot use the blocks that are reserved for
-/// root, so they count as neither free nor used, as in `df`.
+/// Calculates the space from a file system's block counts. We cannot use the blocks that are
+/// reserved for root, so they count as neither free nor used, as in `df`.
 fn room_of(blocks: u64, free: u64, available: u64, block_bytes: u64) -> Room {
     let used = blocks.saturating_sub(free);
     let bytes = |blocks: u64| blocks.saturating_mul(block_bytes);
@@ -298,7 +306,11 @@ impl BlockFile for SystemFile {
         let mut buffer = Vec::with_capacity(length);
         while buffer.len() < length {
             let position = offset + buffer.len() as u64;
-            match rustix::io::pread(&self.file, rustix::buffer::spare_capacity(&mut buffer), position) {
+            match rustix::io::pread(
+                &self.file,
+                rustix::buffer::spare_capacity(&mut buffer),
+                position,
+            ) {
                 Ok(0) => break,
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
@@ -333,7 +345,8 @@ impl BlockFile for SystemFile {
             Ok(count) if count == length => Ok(Some(buffer)),
             // It is only partly in memory, or the file system lacks the flag. The
             // caller reads on a blocking thread.
-            Ok(_) | Err(Errno::AGAIN | Errno::INTR | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {
+            Ok(_)
+            | Err(Errno::AGAIN | Errno::INTR | Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {
                 Ok(None)
             }
             Err(error) => Err(error.into()),
@@ -367,7 +380,8 @@ impl BlockFile for SystemFile {
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
         match retry_on_intr(|| fallocate(&self.file, FallocateFlags::empty(), offset, length)) {
             Ok(()) => Ok(()),
-            // Some file systems cannot allocate space. The best they can do is a longer sparse file.
+            // Some file systems cannot allocate space. The best they can do is a longer sparse
+            // file.
             Err(Errno::OPNOTSUPP) => {
                 let end = offset + length;
                 if self.length()? < end { self.file.set_len(end) } else { Ok(()) }
@@ -394,8 +408,9 @@ impl BlockFile for SystemFile {
     }
 
     fn start_writeback(&self, offset: u64, length: u64) {
-        // Linux then begins to write the dirty pages of the range, without waiting. It drops only clean
-        // pages, and a range just written has none. This is only a hint, so errors do not matter.
+        // Linux then begins to write the dirty pages of the range, without waiting. It drops only
+        // clean pages, and a range just written has none. This is only a hint, so errors do not
+        // matter.
         let length = std::num::NonZeroU64::new(length);
         let _ = rustix::fs::fadvise(&self.file, offset, length, Advice::DontNeed);
     }
@@ -409,9 +424,10 @@ impl BlockFile for SystemFile {
     }
 
     fn drop_cached(&self, end: u64) -> io::Result<()> {
-        // Drops only clean pages, and only folios that lie wholly in the range. A length of None means the
-        // whole file. A file system that lives in memory (tmpfs) keeps its pages.
-        let length = end.checked_next_multiple_of(FOLIO_BYTES_MAX).and_then(std::num::NonZeroU64::new);
+        // Drops only clean pages, and only folios that lie wholly in the range. A length of None
+        // means the whole file. A file system that lives in memory (tmpfs) keeps its pages.
+        let length =
+            end.checked_next_multiple_of(FOLIO_BYTES_MAX).and_then(std::num::NonZeroU64::new);
         Ok(rustix::fs::fadvise(&self.file, 0, length, Advice::DontNeed)?)
     }
 
@@ -497,7 +513,8 @@ mod tests {
         disk.open("file", OpenMode::Existing).unwrap();
         assert_eq!((mode(&made), files.each_ref().map(|file| mode(file))), (0o700, [0o600; 2]));
 
-        // Somebody else has something in the directory. The files are closed to others, the directory is not.
+        // Somebody else has something in the directory. The files are closed to others, the
+        // directory is not.
         open_to_all();
         std::fs::create_dir(made.join("theirs")).unwrap();
         let disk = Directory::open_own(&made).unwrap();
@@ -515,7 +532,8 @@ mod tests {
 
     #[test]
     fn room_is_reckoned_as_df_does() {
-        // ext4 keeps a twentieth for root. Of 100 blocks 30 are used, and 65 are free for everybody.
+        // ext4 keeps a twentieth for root. Of 100 blocks 30 are used, and 65 are free for
+        // everybody.
         assert_eq!(room_of(100, 70, 65, 4096), Room { capacity: 95 * 4096, available: 65 * 4096 });
         // Nothing is left for us, though root could still write: the disk is full.
         assert_eq!(room_of(100, 5, 0, 4096), Room { capacity: 95 * 4096, available: 0 });

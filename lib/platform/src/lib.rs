@@ -1,8 +1,10 @@
-//! The daemons' access to the machine: disks, tasks, threads. The simulator replaces them with its own.
+//! The daemons' access to the machine: disks, tasks, threads. The simulator replaces them with its
+//! own.
 //!
-//! Daemons spawn tasks, run blocking work, own threads and open files only through this crate. So the same
-//! program runs in production, on the operating system, and in the simulator. There every node lives in one
-//! thread, on a clock that jumps and on disks in memory, and can be killed between any two steps.
+//! Daemons spawn tasks, run blocking work, own threads and open files only through this crate. So
+//! the same program runs in production, on the operating system, and in the simulator. There every
+//! node lives in one thread, on a clock that jumps and on disks in memory, and can be killed
+//! between any two steps.
 //!
 //! | file | what |
 //! | --- | --- |

@@ -1,8 +1,9 @@
 //! Gives memory that was freed back to the system.
 //!
-//! glibc's allocator keeps freed pages if there is a used page above them. After many simultaneous clients,
-//! that can be several times the memory that the process needs. For example, 4,000 unfinished request heads
-//! leave 300 MiB, of which 1 MiB is in use. The allocator returns such pages when it is asked to.
+//! glibc's allocator keeps freed pages if there is a used page above them. After many simultaneous
+//! clients, that can be several times the memory that the process needs. For example, 4,000
+//! unfinished request heads leave 300 MiB, of which 1 MiB is in use. The allocator returns such
+//! pages when it is asked to.
 //!
 //! Not here: limits on memory (the gateway has one for bodies, and one for connections).
 
@@ -13,8 +14,8 @@ use std::{fs, io};
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause between checks. The pause grows while almost no memory can be returned.
 const PAUSE_LONGEST: Duration = Duration::from_secs(300);
-/// The allocator is asked only if the process is this many bytes larger than its smallest size so far. Asking
-/// keeps other threads from allocating memory for some milliseconds.
+/// The allocator is asked only if the process is this many bytes larger than its smallest size so
+/// far. Asking keeps other threads from allocating memory for some milliseconds.
 const WORTHWHILE: u64 = 64 << 20;
 
 /// Starts a thread that regularly makes the allocator return unused memory.
@@ -29,7 +30,8 @@ pub fn give_back_freed() -> io::Result<()> {
             if before > least + WORTHWHILE {
                 trim();
             }
-            let is_in_use = before > least + WORTHWHILE && resident_bytes() + WORTHWHILE / 4 > before;
+            let is_in_use =
+                before > least + WORTHWHILE && resident_bytes() + WORTHWHILE / 4 > before;
             pause = if is_in_use { (pause * 2).min(PAUSE_LONGEST) } else { LOOK_INTERVAL };
             least = least.min(resident_bytes());
         }
@@ -39,7 +41,8 @@ pub fn give_back_freed() -> io::Result<()> {
 
 /// Returns the memory that this process uses in bytes, or 0 if the system does not tell.
 fn resident_bytes() -> u64 {
-    let pages = || fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse::<u64>().ok();
+    let pages =
+        || fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse::<u64>().ok();
     pages().unwrap_or(0) * rustix::param::page_size() as u64
 }
 
@@ -53,7 +56,10 @@ fn trim() {
 fn trim() {}
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[expect(unsafe_code, reason = "the standard library has no name for this function of the C library")]
+#[expect(
+    unsafe_code,
+    reason = "the standard library has no name for this function of the C library"
+)]
 mod allocator {
     // SAFETY: the signature is glibc's. The function takes no pointer, and locks
     // the allocator while it works.
@@ -70,8 +76,10 @@ mod tests {
 
     #[test]
     fn pages_below_one_in_use_are_given_back() {
-        // Each block is small enough to come from the heap, and is followed by a small one that stays.
-        let mut held: Vec<(Vec<u8>, Vec<u8>)> = (0..3000).map(|_| (vec![1; 60_000], vec![1; 100])).collect();
+        // Each block is small enough to come from the heap, and is followed by a small one that
+        // stays.
+        let mut held: Vec<(Vec<u8>, Vec<u8>)> =
+            (0..3000).map(|_| (vec![1; 60_000], vec![1; 100])).collect();
         let full = resident_bytes();
         for (large, _) in &mut held {
             *large = Vec::new();

@@ -1,11 +1,11 @@
 //! Tracks which simulated node is running, and pauses and ends nodes.
 //!
-//! The simulator runs all nodes in one thread. The tasks that a node spawns are counted to it, so that
-//! killing the node ends all of them between two polls. As with SIGKILL, no destructor runs, and what the
-//! tasks held stays in memory. In production there is no node and nothing is counted.
+//! The simulator runs all nodes in one thread. The tasks that a node spawns are counted to it, so
+//! that killing the node ends all of them between two polls. As with SIGKILL, no destructor runs,
+//! and what the tasks held stays in memory. In production there is no node and nothing is counted.
 //!
-//! A node can also be paused, as by SIGSTOP or when a machine hangs. None of its tasks run then. Its timers
-//! and incoming messages wait, and everything continues when it is resumed.
+//! A node can also be paused, as by SIGSTOP or when a machine hangs. None of its tasks run then.
+//! Its timers and incoming messages wait, and everything continues when it is resumed.
 //!
 //! Invariants:
 //! * After [`kill`] no task of the node is polled again, and nothing that it held is dropped.

@@ -17,12 +17,13 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the limit as far as the process itself may. Returns the limit before and after. The usual soft
-/// limit of 1,024 is meant for programs that use `select`.
+/// Raises the limit as far as the process itself may. Returns the limit before and after. The usual
+/// soft limit of 1,024 is meant for programs that use `select`.
 pub fn raise_limit() -> (usize, usize) {
     let before = getrlimit(Resource::Nofile);
     // If this fails, the old limit stays, and the shares are parts of that.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: before.maximum, maximum: before.maximum });
+    let _ =
+        setrlimit(Resource::Nofile, Rlimit { current: before.maximum, maximum: before.maximum });
     (number(before.current), limit())
 }
 

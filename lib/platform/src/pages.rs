@@ -1,25 +1,26 @@
 //! Checks the pages of a redb file when they are read, so that redb sees only what was written.
 //!
-//! redb keeps a checksum of each page in the page above it, but compares them only when it checks a whole
-//! file. On an ordinary read a damaged page makes it panic or, worse, hides rows: a lookup says "not found"
-//! for a key that exists. So the file below redb compares them here:
+//! redb keeps a checksum of each page in the page above it, but compares them only when it checks a
+//! whole file. On an ordinary read a damaged page makes it panic or, worse, hides rows: a lookup
+//! says "not found" for a key that exists. So the file below redb compares them here:
 //!
 //! ```text
 //!  header --> catalogs of tables --> branches --> leaves         each names the checksums of the pages below it
 //! ```
 //!
-//! redb reads a page only after the one above it, which has told us the checksum. A page whose checksum is
-//! unknown is refused. Pages that this process has written are remembered by a hash of their bytes, because
-//! checksums inside an open transaction are not final.
+//! redb reads a page only after the one above it, which has told us the checksum. A page whose
+//! checksum is unknown is refused. Pages that this process has written are remembered by a hash of
+//! their bytes, because checksums inside an open transaction are not final.
 //!
-//! One kind of damaged page is passed on to redb: a leaf whose rows carry checksums of their own and can
-//! still be told apart. Then only the damaged row fails, not the whole file. At least one row must be
-//! damaged. If all rows are right, the page is an older one that remained because the disk lost a write. It
-//! has deleted and replaced rows.
+//! One kind of damaged page is passed on to redb: a leaf whose rows carry checksums of their own
+//! and can still be told apart. Then only the damaged row fails, not the whole file. At least one
+//! row must be damaged. If all rows are right, the page is an older one that remained because the
+//! disk lost a write. It has deleted and replaced rows.
 //!
-//! This costs one hash for each page that is read from the file or written to it, and 10 bytes of memory per
-//! 4 KiB of file. The layout of pages is redb's file format 3 (its docs/design.md). A file of another format
-//! looks damaged, so try a new version of redb with files that the old one wrote.
+//! This costs one hash for each page that is read from the file or written to it, and 10 bytes of
+//! memory per 4 KiB of file. The layout of pages is redb's file format 3 (its docs/design.md). A
+//! file of another format looks damaged, so try a new version of redb with files that the old one
+//! wrote.
 //!
 //! Not here: what becomes of a damaged file (`consensus::state`, and the datanode's `index`).
 
@@ -39,15 +40,15 @@ const HEADER_BYTES: usize = 320;
 
 const MAGIC: &[u8] = b"redb\x1a\x0a\xa9\x0d\x0a";
 
-/// Page size, header pages of a region, and pages of a region, as redb writes them by default. They never
-/// change in the life of a file, and no checksum covers them.
+/// Page size, header pages of a region, and pages of a region, as redb writes them by default. They
+/// never change in the life of a file, and no checksum covers them.
 const GEOMETRY: [u32; 3] = [PAGE_BYTES as u32, 0, REGION_PAGES as u32];
 
 /// Number of pages in a region. Page numbers count within one.
 const REGION_PAGES: u64 = 1 << 20;
 
-/// Bits of the header's tenth byte: which of the two commit slots counts, that the file was not closed, and
-/// that the last commit had two phases.
+/// Bits of the header's tenth byte: which of the two commit slots counts, that the file was not
+/// closed, and that the last commit had two phases.
 const SECOND_SLOT: u8 = 1;
 const NOT_CLOSED: u8 = 2;
 const TWO_PHASES: u8 = 4;
@@ -147,13 +148,19 @@ impl PageChecks {
     /// Fills `out` from the file. The error carries a [`DamagedPage`] if the bytes are not what was
     /// written there, or if the file ends before them. Returns the page if it is damaged and its
     /// rows must be checked one by one.
-    pub fn read(&self, file: &dyn BlockFile, offset: u64, out: &mut [u8]) -> io::Result<Option<DamagedPage>> {
+    pub fn read(
+        &self,
+        file: &dyn BlockFile,
+        offset: u64,
+        out: &mut [u8],
+    ) -> io::Result<Option<DamagedPage>> {
         read_into(file, offset, out)?;
         if offset != 0 {
             let below = self.check_page(offset, out)?;
             return Ok(below.is_none().then_some(DamagedPage { offset }));
         }
-        // Shorter reads only check whether it is a redb file. A file that is being created has no magic yet.
+        // Shorter reads only check whether it is a redb file. A file that is being created has no
+        // magic yet.
         if out.len() >= HEADER_BYTES && out.starts_with(MAGIC) {
             let roots = roots(out).ok_or_else(|| damaged(offset))?;
             self.learn(&roots)?;
@@ -212,12 +219,14 @@ impl PageChecks {
         Ok(Some(below))
     }
 
-    /// Whether a damaged page is a leaf whose rows can be checked one by one, and one of them is damaged.
+    /// Whether a damaged page is a leaf whose rows can be checked one by one, and one of them is
+    /// damaged.
     fn has_damaged_row(&self, page: &[u8], tree: Tree) -> bool {
         let Some((tables, is_right)) = &self.checked_rows else { return false };
         // The page may belong to another table, so a row is right if it fits any of them.
-        let is_damaged =
-            |(row_key, stored): (&[u8], &[u8])| !tables.iter().any(|table| is_right(table, row_key, stored));
+        let is_damaged = |(row_key, stored): (&[u8], &[u8])| {
+            !tables.iter().any(|table| is_right(table, row_key, stored))
+        };
         rows_of(page, tree).is_some_and(|rows| rows.into_iter().any(is_damaged))
     }
 
@@ -229,7 +238,8 @@ impl PageChecks {
         for child in children {
             // What this process wrote there is newer than what an old page says.
             if known.get(child.page).0 == Way::Unknown {
-                let number = known.number_of(child.tree).ok_or_else(|| damaged(child.page * PAGE_BYTES))?;
+                let number =
+                    known.number_of(child.tree).ok_or_else(|| damaged(child.page * PAGE_BYTES))?;
                 known.set(child.page, Way::Tree(number), child.sum);
             }
         }
@@ -241,7 +251,8 @@ impl Known {
     fn get(&self, page: u64) -> (Way, u64, Option<Tree>) {
         let at = page as usize;
         let way = self.ways.get(at).copied().unwrap_or_default();
-        let tree = if let Way::Tree(number) = way { self.trees.get(usize::from(number)) } else { None };
+        let tree =
+            if let Way::Tree(number) = way { self.trees.get(usize::from(number)) } else { None };
         (way, self.sums.get(at).copied().unwrap_or_default(), tree.copied())
     }
 
@@ -292,8 +303,8 @@ fn roots(header: &[u8]) -> Option<Vec<Child>> {
     }
     // After a crash in the middle of a commit, the other slot has the newer one. An
     // orderly close never leaves that.
-    let is_newer =
-        slot(header, 1 - chosen).is_some_and(|other| u64_at(other, COMMIT_AT) > u64_at(fields, COMMIT_AT));
+    let is_newer = slot(header, 1 - chosen)
+        .is_some_and(|other| u64_at(other, COMMIT_AT) > u64_at(fields, COMMIT_AT));
     if flags & NOT_CLOSED == 0 && is_newer {
         return None;
     }
@@ -320,8 +331,8 @@ fn root(bytes: &[u8], at: usize, tree: Tree) -> Option<Child> {
     Some(child(u64_at(bytes, at)?, u64_at(bytes, at + 8)?, tree))
 }
 
-/// Finds the page with this page number of redb. The lowest 20 bits are its place in a region, the next 20
-/// are the region, and the highest 5 are its size, as a power of two of the smallest.
+/// Finds the page with this page number of redb. The lowest 20 bits are its place in a region, the
+/// next 20 are the region, and the highest 5 are its size, as a power of two of the smallest.
 fn child(number: u64, sum: u64, tree: Tree) -> Child {
     let order = number >> 59;
     let within = number & ((REGION_PAGES - 1) >> order);
@@ -369,13 +380,14 @@ fn value_ends(page: &[u8], count: usize, tree: Tree) -> Option<(usize, usize)> {
     Some((begin, end))
 }
 
-/// Returns the keys and values of a damaged page, if it is still a leaf of one of our tables whose rows can
-/// be told apart and whose keys are in order.
+/// Returns the keys and values of a damaged page, if it is still a leaf of one of our tables whose
+/// rows can be told apart and whose keys are in order.
 fn rows_of(page: &[u8], tree: Tree) -> Option<Vec<(&[u8], &[u8])>> {
     let is_of_rows =
         tree == Tree { key_bytes: None, value_bytes: None, is_catalog: false, is_internal: false };
     let count = count_of(page).filter(|_| is_of_rows && page[0] == LEAF)?;
-    // The ends of all keys come first, then those of all values. The bytes follow in the same order.
+    // The ends of all keys come first, then those of all values. The bytes follow in the same
+    // order.
     let (mut begin, mut parts) = (4 + 8 * count, Vec::new());
     for n in 0..2 * count {
         let part = page.get(begin..u32_at(page, 4 + 4 * n)? as usize)?;
@@ -392,8 +404,9 @@ fn children(page: &[u8], tree: Tree) -> Option<Vec<Child>> {
     let count = count_of(page)?;
     if *page.first()? == BRANCH {
         let (sums_at, numbers_at) = (8, 8 + 16 * (count + 1));
-        let below = (0..=count)
-            .map(|n| Some(child(u64_at(page, numbers_at + 8 * n)?, u64_at(page, sums_at + 16 * n)?, tree)));
+        let below = (0..=count).map(|n| {
+            Some(child(u64_at(page, numbers_at + 8 * n)?, u64_at(page, sums_at + 16 * n)?, tree))
+        });
         return below.collect();
     }
     if !tree.is_catalog {
@@ -411,8 +424,11 @@ fn children(page: &[u8], tree: Tree) -> Option<Vec<Child>> {
 
 /// Reads the root of a table from a catalog's row. `Some(None)` means that the table is empty.
 fn table_root(row: &[u8], is_internal: bool) -> Option<Option<Child>> {
-    let fixed = |at: usize| Some(if *row.get(at)? == 0 { None } else { Some(u32_at(row, at + 1)? as usize) });
-    let tree = Tree { key_bytes: fixed(42)?, value_bytes: fixed(47)?, is_catalog: false, is_internal };
+    let fixed = |at: usize| {
+        Some(if *row.get(at)? == 0 { None } else { Some(u32_at(row, at + 1)? as usize) })
+    };
+    let tree =
+        Tree { key_bytes: fixed(42)?, value_bytes: fixed(47)?, is_catalog: false, is_internal };
     if *row.get(9)? == 0 { Some(None) } else { root(row, 10, tree).map(Some) }
 }
 

@@ -1,9 +1,11 @@
-//! A disk in memory that fails in all the ways that real disks may. For crash tests and the simulator.
+//! A disk in memory that fails in all the ways that real disks may. For crash tests and the
+//! simulator.
 //!
-//! Every page (4 KiB) has a durable version and perhaps a newer one that was written but not synced. In a
-//! crash, a coin toss decides whether each unsynced page survives, and likewise each change of names since
-//! the last [`DiskIo::sync_names`]. Tests can inject faults: failing syncs, reads and writes, unreadable
-//! pages, a full or a missing disk. They can also flip bits, even on the medium below the page cache.
+//! Every page (4 KiB) has a durable version and perhaps a newer one that was written but not
+//! synced. In a crash, a coin toss decides whether each unsynced page survives, and likewise each
+//! change of names since the last [`DiskIo::sync_names`]. Tests can inject faults: failing syncs,
+//! reads and writes, unreadable pages, a full or a missing disk. They can also flip bits, even on
+//! the medium below the page cache.
 //!
 //! A handle belongs to the life of the machine in which it called [`DiskIo::lock`], a file to
 //! the life in which it was opened. After a crash both only return errors. A handle that never
@@ -113,7 +115,8 @@ impl Contents {
             let (number, at) = (offset / PAGE_BYTES, (offset % PAGE_BYTES) as usize);
             let count = data.len().min(PAGE - at);
             if count == PAGE && data[..PAGE] == ZERO_BYTES {
-                // Files are filled with zeros ahead of use, so all zeroed pages share one allocation.
+                // Files are filled with zeros ahead of use, so all zeroed pages share one
+                // allocation.
                 self.pages.insert(number, zero_page());
             } else {
                 let page = self.pages.entry(number).or_insert_with(zero_page);
@@ -228,9 +231,11 @@ impl Shared {
         for contents in self.files.values_mut() {
             contents.crash(&mut coin);
         }
-        let changed: BTreeSet<String> = self.names.keys().chain(self.durable_names.keys()).cloned().collect();
+        let changed: BTreeSet<String> =
+            self.names.keys().chain(self.durable_names.keys()).cloned().collect();
         for name in changed {
-            let (now, durable) = (self.names.get(&name).copied(), self.durable_names.get(&name).copied());
+            let (now, durable) =
+                (self.names.get(&name).copied(), self.durable_names.get(&name).copied());
             if now != durable && coin.toss() {
                 match now {
                     Some(file) => self.durable_names.insert(name, file),
@@ -285,9 +290,9 @@ fn hash(bytes: &[u8]) -> u64 {
         u64::from_le_bytes(word)
     };
     let start = bytes.len() as u64;
-    bytes
-        .chunks(8)
-        .fold(start, |sum, part| (sum.rotate_left(5) ^ word(part)).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    bytes.chunks(8).fold(start, |sum, part| {
+        (sum.rotate_left(5) ^ word(part)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    })
 }
 
 impl SimulatedDisk {
@@ -312,7 +317,8 @@ impl SimulatedDisk {
         Self { shared: Arc::new(Mutex::new(shared)), life: AtomicU64::new(UNBOUND) }
     }
 
-    /// Cuts the power. `seed` decides which unsynced changes survive. Open handles and files then only fail.
+    /// Cuts the power. `seed` decides which unsynced changes survive. Open handles and files then
+    /// only fail.
     pub fn crash(&self, seed: u64) {
         self.shared.lock().crash(seed);
     }
@@ -324,12 +330,14 @@ impl SimulatedDisk {
         shared.crash_at = Some((shared.operations + operations, seed));
     }
 
-    /// Cancels a crash that was set with [`Self::crash_after`]. Returns whether it was still to come.
+    /// Cancels a crash that was set with [`Self::crash_after`]. Returns whether it was still to
+    /// come.
     pub fn cancel_crash(&self) -> bool {
         self.shared.lock().crash_at.take().is_some()
     }
 
-    /// Kills the process but not the machine. Written data is kept, but handles and files only return errors.
+    /// Kills the process but not the machine. Written data is kept, but handles and files only
+    /// return errors.
     pub fn kill(&self) {
         let mut shared = self.shared.lock();
         shared.life += 1;
@@ -377,7 +385,8 @@ impl SimulatedDisk {
             && let Some(contents) = shared.files.get_mut(&file)
         {
             for (byte, position) in bytes.iter().zip(offset..) {
-                let page = contents.durable_pages.entry(position / PAGE_BYTES).or_insert_with(zero_page);
+                let page =
+                    contents.durable_pages.entry(position / PAGE_BYTES).or_insert_with(zero_page);
                 Arc::make_mut(page)[(position % PAGE_BYTES) as usize] = *byte;
             }
         }
@@ -407,7 +416,8 @@ impl SimulatedDisk {
         self.shared.lock().operations
     }
 
-    /// Returns a hash over all operations so far, with their places and bytes. Equal runs have equal hashes.
+    /// Returns a hash over all operations so far, with their places and bytes. Equal runs have
+    /// equal hashes.
     pub fn trace_hash(&self) -> u64 {
         self.shared.lock().trace
     }
@@ -543,7 +553,9 @@ impl SimulatedFile {
         self.with(&[10, offset, length], |contents, _| {
             let pages = offset / PAGE_BYTES..(offset + length).div_ceil(PAGE_BYTES);
             Ok(pages
-                .filter(|number| !contents.pages.contains_key(number) && !contents.reserved.contains(number))
+                .filter(|number| {
+                    !contents.pages.contains_key(number) && !contents.reserved.contains(number)
+                })
                 .count() as u64)
         })
     }
@@ -555,8 +567,8 @@ fn broken() -> io::Error {
 
 impl BlockFile for SimulatedFile {
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        let pages =
-            (self.file, offset / PAGE_BYTES)..(self.file, (offset + length as u64).div_ceil(PAGE_BYTES));
+        let pages = (self.file, offset / PAGE_BYTES)
+            ..(self.file, (offset + length as u64).div_ceil(PAGE_BYTES));
         if self.shared.lock().unreadable.range(pages).next().is_some() {
             return Err(broken());
         }
@@ -571,7 +583,8 @@ impl BlockFile for SimulatedFile {
         let end = offset + out.len() as u64;
         let mut shared = self.shared.lock();
         let pages = (self.file, offset / PAGE_BYTES)..(self.file, end.div_ceil(PAGE_BYTES));
-        let is_unreadable = !shared.unreadable.is_empty() && shared.unreadable.range(pages).next().is_some();
+        let is_unreadable =
+            !shared.unreadable.is_empty() && shared.unreadable.range(pages).next().is_some();
         shared.begin_operation(self.life, &[self.file])?;
         shared.note(&[11, offset, out.len() as u64]);
         if shared.faults.has_no_memory {
@@ -729,7 +742,11 @@ mod tests {
         assert_eq!(file.read_at(7, 1).unwrap(), [9]);
         disk.rot("file", 4103, &[9]);
         file.drop_cached(4096).unwrap();
-        assert_eq!(file.read_at(4096, 1).unwrap(), [2], "what was not synced is still only in memory");
+        assert_eq!(
+            file.read_at(4096, 1).unwrap(),
+            [2],
+            "what was not synced is still only in memory"
+        );
     }
 
     #[test]
@@ -741,7 +758,9 @@ mod tests {
         let reads = Faults { reads_fail: true, ..Faults::default() };
         for (faults, is_of_process) in [(memory, true), (reads, false)] {
             disk.set_faults(faults);
-            for error in [file.read_at(0, 10).unwrap_err(), file.read_into(0, &mut [0; 10]).unwrap_err()] {
+            for error in
+                [file.read_at(0, 10).unwrap_err(), file.read_into(0, &mut [0; 10]).unwrap_err()]
+            {
                 assert_eq!(crate::disk::is_of_process(&error), is_of_process, "{error}");
             }
         }

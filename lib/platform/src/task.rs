@@ -24,18 +24,21 @@ where
 }
 
 /// Spawns a boxed future. tokio's code for a task is generic over the future, about 7,000 lines for
-/// LLVM at each place that spawns one. With a box there is only one copy for each type of output. It
-/// costs one allocation per task.
-fn spawn_boxed<T: Send + 'static>(future: Pin<Box<dyn Future<Output = T> + Send>>) -> JoinHandle<T> {
+/// LLVM at each place that spawns one. With a box there is only one copy for each type of output.
+/// It costs one allocation per task.
+fn spawn_boxed<T: Send + 'static>(
+    future: Pin<Box<dyn Future<Output = T> + Send>>,
+) -> JoinHandle<T> {
     let Some(index) = node::current() else { return tokio::spawn(future) };
-    let future: Pin<Box<dyn Future<Output = T> + Send>> = Box::pin(node::scope(Some(index), future));
+    let future: Pin<Box<dyn Future<Output = T> + Send>> =
+        Box::pin(node::scope(Some(index), future));
     let task = tokio::spawn(future);
     node::note(index, task.abort_handle());
     task
 }
 
-/// Like [`spawn`], for a loop without which the process is of no use. A panic in it ends the process. Then
-/// whatever supervises the process restarts it, and its peers take over meanwhile.
+/// Like [`spawn`], for a loop without which the process is of no use. A panic in it ends the
+/// process. Then whatever supervises the process restarts it, and its peers take over meanwhile.
 pub fn spawn_vital(future: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     spawn(async move {
         if let Err(panic) = AssertUnwindSafe(future).catch_unwind().await {
@@ -62,7 +65,9 @@ pub async fn outlive<T>(step: impl Future<Output = T>) -> Option<T> {
 
 /// Like `tokio::task::spawn_blocking`. In the simulator, the work runs on the
 /// only thread, so that runs repeat.
-pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+pub fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
     spawn_boxed_blocking(Box::new(work))
 }
 
@@ -73,11 +78,12 @@ fn spawn_boxed_blocking<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) 
     }
 }
 
-/// How much [`spawn_bulk`] lowers the priority of its threads. At 10, Linux gives another thread nine times as much time.
+/// How much [`spawn_bulk`] lowers the priority of its threads. At 10, Linux gives another thread
+/// nine times as much time.
 const BULK_NICE: i32 = 10;
 
-/// Has only the threads of [`spawn_bulk`], one for each core. They never end, so that one is there even if the system allows no
-/// more of them.
+/// Has only the threads of [`spawn_bulk`], one for each core. They never end, so that one is there
+/// even if the system allows no more of them.
 static BULK: LazyLock<Runtime> = LazyLock::new(|| {
     tokio::runtime::Builder::new_current_thread()
         .thread_name("bulk")
@@ -98,8 +104,9 @@ pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Like [`spawn_blocking`], for work that keeps a core busy, such as hashing. Its threads have a low priority, so that short
-/// requests do not wait for it. So it must hold no lock that others need, which excludes writing to files.
+/// Like [`spawn_blocking`], for work that keeps a core busy, such as hashing. Its threads have a
+/// low priority, so that short requests do not wait for it. So it must hold no lock that others
+/// need, which excludes writing to files.
 pub fn spawn_bulk<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     match node::current() {
         None => BULK.spawn_blocking(work),
@@ -117,14 +124,16 @@ mod tests {
     #[test]
     fn a_panic_in_a_vital_task_ends_the_process() {
         if std::env::var_os(VICTIM).is_some() {
-            let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime starts");
+            let runtime =
+                tokio::runtime::Builder::new_current_thread().build().expect("a runtime starts");
             // The result does not matter, because the process must end here.
             let _ = runtime.block_on(async { spawn_vital(async { panic!("as it should") }).await });
             std::process::exit(0);
         }
         let name = "task::tests::a_panic_in_a_vital_task_ends_the_process";
         let this = std::env::current_exe().expect("the test has a file");
-        let victim = std::process::Command::new(this).args(["--exact", name]).env(VICTIM, "1").output();
+        let victim =
+            std::process::Command::new(this).args(["--exact", name]).env(VICTIM, "1").output();
         let status = victim.expect("the victim runs").status;
         assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(6), "{status}");
     }

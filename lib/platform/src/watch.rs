@@ -2,12 +2,13 @@
 //! the order in which they came.
 //!
 //! Tokio's spreads its waiters over several lists and picks by chance, so that two runs of one
-//! simulated seed differ. Here all waiters are in one queue. The awaited changes (terms, phases, ends)
-//! are rare, so it is no bottleneck.
+//! simulated seed differ. Here all waiters are in one queue. The awaited changes (terms, phases,
+//! ends) are rare, so it is no bottleneck.
 //!
 //! Invariants:
 //! * A change between reading the value and waiting is not missed.
-//! * When all senders are gone, waits end: with the value if it is as wanted, otherwise with [`Closed`].
+//! * When all senders are gone, waits end: with the value if it is as wanted, otherwise with
+//!   [`Closed`].
 //!
 //! Not here: queues of inputs (see `actor`).
 
@@ -139,7 +140,8 @@ impl<T> Receiver<T> {
         MutexGuard::map(self.shared.versioned.lock(), |versioned| &mut versioned.value)
     }
 
-    /// Marks the present value as seen, so that the next [`Receiver::changed`] waits for a newer one.
+    /// Marks the present value as seen, so that the next [`Receiver::changed`] waits for a newer
+    /// one.
     pub fn mark_seen(&mut self) {
         self.seen = self.shared.versioned.lock().version;
     }

@@ -1,7 +1,8 @@
 //! Request bodies: payloads in memory or streamed, always of known length.
 //!
-//! Chunks in memory are shared, not copied, and can be sent again. A stream can be sent only once. If a stream yields
-//! fewer or more bytes than announced, the exchange fails, so that no server stores an incomplete object.
+//! Chunks in memory are shared, not copied, and can be sent again. A stream can be sent only once.
+//! If a stream yields fewer or more bytes than announced, the exchange fails, so that no server
+//! stores an incomplete object.
 
 use std::io;
 use std::pin::Pin;
@@ -40,9 +41,12 @@ impl Payload {
         Self { length, sha256: None, source: Source::Chunks(chunks) }
     }
 
-    /// Makes a payload from a stream that must yield exactly `length` bytes. It is sent unsigned unless
-    /// [`with_sha256`](Self::with_sha256) provides its digest, and it cannot be retried.
-    pub fn stream(length: u64, stream: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Self {
+    /// Makes a payload from a stream that must yield exactly `length` bytes. It is sent unsigned
+    /// unless [`with_sha256`](Self::with_sha256) provides its digest, and it cannot be retried.
+    pub fn stream(
+        length: u64,
+        stream: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+    ) -> Self {
         Self { length, sha256: None, source: Source::Stream(Box::pin(stream)) }
     }
 
@@ -57,7 +61,8 @@ impl Payload {
         self.length
     }
 
-    /// Returns the digest in hexadecimal, computing it if needed. `None` for a stream without a given digest.
+    /// Returns the digest in hexadecimal, computing it if needed. `None` for a stream without a
+    /// given digest.
     pub(crate) fn sha256(&self) -> Option<String> {
         if self.sha256.is_some() {
             return self.sha256.clone();
@@ -180,8 +185,11 @@ mod tests {
 
     #[tokio::test]
     async fn chunks_are_sent_in_order_and_can_be_sent_again() {
-        let payload =
-            Payload::chunks(vec![Bytes::from_static(b"ab"), Bytes::new(), Bytes::from_static(b"c")]);
+        let payload = Payload::chunks(vec![
+            Bytes::from_static(b"ab"),
+            Bytes::new(),
+            Bytes::from_static(b"c"),
+        ]);
         assert_eq!(payload.length(), 3);
         assert_eq!(payload.sha256(), Payload::from(b"abc".as_slice()).sha256());
         assert_eq!(collect(payload.again().unwrap()).await.unwrap(), "abc");
@@ -193,8 +201,12 @@ mod tests {
     async fn stream_of_wrong_length_fails() {
         let chunk = || stream::iter([Ok(Bytes::from_static(b"abc"))]);
         assert_eq!(collect(Payload::stream(3, chunk())).await.unwrap(), "abc");
-        assert!(collect(Payload::stream(4, chunk())).await.unwrap_err().to_string().contains("early"));
-        assert!(collect(Payload::stream(2, chunk())).await.unwrap_err().to_string().contains("longer"));
+        assert!(
+            collect(Payload::stream(4, chunk())).await.unwrap_err().to_string().contains("early")
+        );
+        assert!(
+            collect(Payload::stream(2, chunk())).await.unwrap_err().to_string().contains("longer")
+        );
         assert!(Payload::stream(3, chunk()).again().is_none());
         assert!(Payload::stream(3, chunk()).sha256().is_none());
     }

@@ -1,8 +1,8 @@
 //! The client, its configuration, and how a request is sent and retried.
 //!
-//! The command line asks for several attempts. A benchmark asks for exactly one, because retries would hide failures
-//! from its results. Only payloads in memory can be sent again. After a broken exchange, a request is retried only if
-//! repeating it does no harm.
+//! The command line asks for several attempts. A benchmark asks for exactly one, because retries
+//! would hide failures from its results. Only payloads in memory can be sent again. After a broken
+//! exchange, a request is retried only if repeating it does no harm.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,13 +35,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum time for a TCP connection. A server that needs longer is treated as absent.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Maximum time for a response. Allows for a large upload over a slow line or a Complete that joins many parts.
+/// Maximum time for a response. Allows for a large upload over a slow line or a Complete that joins
+/// many parts.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Maximum length of an error document in bytes. Real ones have about a kilobyte.
 const ERROR_BYTES_MAX: usize = 1 << 20;
 
-/// A payload longer than this may still be in transit when an early error arrives. Its connection is not reused.
+/// A payload longer than this may still be in transit when an early error arrives. Its connection
+/// is not reused.
 const EARLY_ERROR_BYTES: u64 = 64 << 10;
 
 /// Whether the signature covers bodies in memory.
@@ -72,7 +74,8 @@ pub struct Config {
     pub attempts: u32,
     /// Maximum time to open a TCP connection.
     pub connect_timeout: Duration,
-    /// Maximum time to send a request and receive the head of its response, and then for each piece of the body.
+    /// Maximum time to send a request and receive the head of its response, and then for each piece
+    /// of the body.
     pub response_timeout: Duration,
 }
 
@@ -121,7 +124,14 @@ impl<'a> Call<'a> {
         if bucket.is_empty() {
             return Err(Error::Request("bucket name is empty".into()));
         }
-        Ok(Self { method, bucket, key: "", query: &[], headers: HeaderMap::new(), payload: Payload::empty() })
+        Ok(Self {
+            method,
+            bucket,
+            key: "",
+            query: &[],
+            headers: HeaderMap::new(),
+            payload: Payload::empty(),
+        })
     }
 
     pub(crate) fn object(method: Method, bucket: &'a str, key: &'a str) -> Result<Self, Error> {
@@ -144,8 +154,16 @@ impl<'a> Call<'a> {
 impl S3Client {
     /// Makes a client. It does not connect yet.
     pub fn new(config: Config) -> Self {
-        let Config { endpoint, credentials, region, secure, connections, payload, attempts, .. } = config;
-        let pool = Pool::new(endpoint, secure, connections, config.connect_timeout, config.response_timeout);
+        let Config {
+            endpoint, credentials, region, secure, connections, payload, attempts, ..
+        } = config;
+        let pool = Pool::new(
+            endpoint,
+            secure,
+            connections,
+            config.connect_timeout,
+            config.response_timeout,
+        );
         let signer = credentials.map(|credentials| Signer::new(credentials, region));
         Self { inner: Arc::new(Inner { pool, signer, payload, attempts: attempts.max(1) }) }
     }
@@ -165,7 +183,8 @@ impl S3Client {
         self.inner.signer.is_some()
     }
 
-    /// Returns a URL with which anyone can send one kind of request to an object, with this client's permissions.
+    /// Returns a URL with which anyone can send one kind of request to an object, with this
+    /// client's permissions.
     ///
     /// `endpoint` is the address at which its users reach the server. The signature covers it.
     pub fn presign(
@@ -178,10 +197,12 @@ impl S3Client {
     ) -> Result<String, Error> {
         let call = Call::object(method.clone(), bucket, key)?;
         let signer = self.inner.signer.as_ref();
-        let signer = signer.ok_or_else(|| Error::Request("a presigned URL needs credentials".into()))?;
+        let signer =
+            signer.ok_or_else(|| Error::Request("a presigned URL needs credentials".into()))?;
         let path = encode::path(call.bucket, call.key);
         let now_ms = wire::clock::now_ms();
-        let query = signer.presign(now_ms, method.as_str(), endpoint.authority(), &path, lifetime)?;
+        let query =
+            signer.presign(now_ms, method.as_str(), endpoint.authority(), &path, lifetime)?;
         Ok(format!("{endpoint}{path}?{query}"))
     }
 
@@ -245,8 +266,9 @@ impl S3Client {
         }
         let mut request = Request::new(payload.into_body());
         *request.method_mut() = method.clone();
-        *request.uri_mut() =
-            target.parse().map_err(|_| Error::Request(format!("{target:?} is too long for a URI")))?;
+        *request.uri_mut() = target
+            .parse()
+            .map_err(|_| Error::Request(format!("{target:?} is too long for a URI")))?;
         *request.headers_mut() = headers;
 
         let mut response = self.inner.pool.exchange(request).await?;

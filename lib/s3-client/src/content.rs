@@ -16,7 +16,8 @@ pub struct ContentCheck {
 }
 
 impl ContentCheck {
-    /// Returns the check for the object with these response headers, or `None` if they have no CRC of all its bytes.
+    /// Returns the check for the object with these response headers, or `None` if they have no CRC
+    /// of all its bytes.
     pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
         if headers.get("x-amz-checksum-type").is_some_and(|kind| kind == "COMPOSITE") {
             return None;

@@ -1,7 +1,8 @@
-//! Reads any document about a bucket or a version, such as a policy or an ACL, in a form that can be compared.
+//! Reads any document about a bucket or a version, such as a policy or an ACL, in a form that can
+//! be compared.
 //!
-//! Servers write the same settings in different orders, and with or without empty elements. [`Element`] has neither
-//! difference.
+//! Servers write the same settings in different orders, and with or without empty elements.
+//! [`Element`] has neither difference.
 
 use http::Method;
 use quick_xml::events::Event;
@@ -20,7 +21,8 @@ pub struct Element {
     pub name: String,
     /// Its text. Empty if it has children.
     pub text: String,
-    /// Its children, sorted. Those that are empty or say `false` are left out, because they set nothing.
+    /// Its children, sorted. Those that are empty or say `false` are left out, because they set
+    /// nothing.
     pub children: Vec<Element>,
 }
 
@@ -37,7 +39,10 @@ impl Element {
             let position = reader.buffer_position() as usize;
             match reader.read_event().ok()? {
                 Event::Start(start) if open.len() < DEPTH_MAX => {
-                    open.push(Self { name: start.local_name().as_ref().to_owned(), ..Self::default() });
+                    open.push(Self {
+                        name: start.local_name().as_ref().to_owned(),
+                        ..Self::default()
+                    });
                     text_start = Some(reader.buffer_position() as usize);
                 }
                 Event::End(_) => {
@@ -49,7 +54,8 @@ impl Element {
                     }
 
                     let Some(parent) = open.last_mut() else { return Some(element) };
-                    if !element.children.is_empty() || !matches!(element.text.trim(), "" | "false") {
+                    if !element.children.is_empty() || !matches!(element.text.trim(), "" | "false")
+                    {
                         parent.children.push(element);
                     }
                 }
@@ -61,12 +67,15 @@ impl Element {
 
     /// Returns the first element at a path of names below this one.
     pub fn find(&self, path: &[&str]) -> Option<&Self> {
-        path.iter().try_fold(self, |element, name| element.children.iter().find(|child| child.name == *name))
+        path.iter().try_fold(self, |element, name| {
+            element.children.iter().find(|child| child.name == *name)
+        })
     }
 }
 
 impl S3Client {
-    /// Returns a document about a version, or about the bucket if none is given. `name` says which one, such as `acl`.
+    /// Returns a document about a version, or about the bucket if none is given. `name` says which
+    /// one, such as `acl`.
     pub async fn get_document(
         &self,
         bucket: &str,
@@ -88,9 +97,13 @@ mod tests {
     #[test]
     fn only_what_a_document_sets_is_compared() {
         let plain = Element::parse("<A><R><X>1</X><Y>&quot;</Y></R><R><X>2</X></R></A>").unwrap();
-        let same = "<?xml version='1.0'?><A xmlns='n'> <R><X>2</X><F><P/></F></R>\n<R><Y>&#34;</Y><X>1</X><K>false</K></R></A>";
+        let same = "<?xml version='1.0'?><A xmlns='n'> <R><X>2</X><F><P/></F></R>\n<R>\
+                    <Y>&#34;</Y><X>1</X><K>false</K></R></A>";
         assert_eq!(Element::parse(same).unwrap(), plain);
-        assert_ne!(Element::parse("<A><R><X>2</X><Y>&quot;</Y></R><R><X>1</X></R></A>").unwrap(), plain);
+        assert_ne!(
+            Element::parse("<A><R><X>2</X><Y>&quot;</Y></R><R><X>1</X></R></A>").unwrap(),
+            plain
+        );
         assert_eq!(plain.find(&["R", "Y"]).unwrap().text, "\"");
 
         for broken in ["", "{}", "<A>", "<A></B>", &("<A>".repeat(99) + &"</A>".repeat(99))] {

@@ -1,7 +1,8 @@
 //! Percent-encodes names for URIs as Signature Version 4 requires.
 //!
-//! The same text is sent to the server and used in the canonical request, so both sides sign the same text. Dot
-//! segments and repeated slashes are legal in keys. They are kept, and nothing here normalises them.
+//! The same text is sent to the server and used in the canonical request, so both sides sign the
+//! same text. Dot segments and repeated slashes are legal in keys. They are kept, and nothing here
+//! normalises them.
 
 use std::fmt::Write;
 
@@ -34,7 +35,10 @@ pub(crate) fn query(pairs: &[(&str, &str)]) -> String {
     let mut encoded: Vec<(String, String)> = pairs
         .iter()
         .map(|(name, value)| {
-            (utf8_percent_encode(name, QUERY).to_string(), utf8_percent_encode(value, QUERY).to_string())
+            (
+                utf8_percent_encode(name, QUERY).to_string(),
+                utf8_percent_encode(value, QUERY).to_string(),
+            )
         })
         .collect();
     encoded.sort();
@@ -48,7 +52,8 @@ pub(crate) fn query(pairs: &[(&str, &str)]) -> String {
     text
 }
 
-/// Decodes a name from a listing with `encoding-type=url`. Amazon writes a space as `+`, others write `%20`.
+/// Decodes a name from a listing with `encoding-type=url`. Amazon writes a space as `+`, others
+/// write `%20`.
 pub(crate) fn decode_listed(text: &str) -> Result<String, Error> {
     let spaced = text.replace('+', " ");
     percent_decode_str(&spaced)

@@ -1,6 +1,7 @@
 //! The address of a server: `http://host[:port]` or `https://host[:port]`.
 //!
-//! Invariant: the authority is exactly what is sent in the `Host` header, because the signature covers it.
+//! Invariant: the authority is exactly what is sent in the `Host` header, because the signature
+//! covers it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -84,7 +85,8 @@ impl FromStr for Endpoint {
                 .ok_or_else(|| refuse("has no usable port"))?,
             None => return Err(refuse("is not a URL")),
         };
-        // HTTP clients omit the default port in `Host`, and servers compute the signature from what they receive.
+        // HTTP clients omit the default port in `Host`, and servers compute the signature from what
+        // they receive.
         let shown = if port == default_port { authority.host() } else { authority.as_str() };
         let authority = HeaderValue::from_str(shown).map_err(|_| refuse("is not a URL"))?;
         Ok(Self { is_https, host, port, authority })

@@ -1,6 +1,7 @@
 //! The errors of an exchange, grouped by who must act.
 //!
-//! [`Error::S3`] is an error response of the server with its code. All others come from this side or the network.
+//! [`Error::S3`] is an error response of the server with its code. All others come from this side
+//! or the network.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +10,8 @@ use http::StatusCode;
 use thiserror::Error as ThisError;
 
 /// S3 error codes after which the same request may be sent again later.
-const RETRY_CODES: [&str; 4] = ["SlowDown", "InternalError", "ServiceUnavailable", "RequestTimeout"];
+const RETRY_CODES: [&str; 4] =
+    ["SlowDown", "InternalError", "ServiceUnavailable", "RequestTimeout"];
 
 /// A failed operation.
 #[derive(Debug, ThisError)]
@@ -100,7 +102,8 @@ impl Error {
         self.s3().is_some_and(|error| error.status == StatusCode::NOT_FOUND)
     }
 
-    /// Returns a name for counting errors: the S3 code if there is one, otherwise the kind of failure.
+    /// Returns a name for counting errors: the S3 code if there is one, otherwise the kind of
+    /// failure.
     pub fn kind(&self) -> String {
         match self {
             Self::S3(error) if error.code.is_empty() => format!("http {}", error.status.as_u16()),
@@ -115,7 +118,8 @@ impl Error {
         }
     }
 
-    /// Returns whether the same request may succeed later. `idempotent` tells that repeating it does no harm.
+    /// Returns whether the same request may succeed later. `idempotent` tells that repeating it
+    /// does no harm.
     pub(crate) fn is_retryable(&self, idempotent: bool) -> bool {
         match self {
             Self::Connect { .. } => true,

@@ -1,12 +1,13 @@
 //! A small S3 client for `ferrozone bench`, the command line's S3 commands and migration.
 //!
-//! It uses path-style S3 over HTTP/1.1, plain or within the caller's TLS, with a keep-alive pool whose size the caller
-//! chooses. It is frugal, because a benchmark runs it beside the server it measures: the signing key is derived once a
-//! day, a request costs one signature, bodies are never copied, and responses are streamed.
+//! It uses path-style S3 over HTTP/1.1, plain or within the caller's TLS, with a keep-alive pool
+//! whose size the caller chooses. It is frugal, because a benchmark runs it beside the server it
+//! measures: the signing key is derived once a day, a request costs one signature, bodies are never
+//! copied, and responses are streamed.
 //!
 //! Code map:
-//! * `client`: [`S3Client`], its configuration, requests with retries; `bucket`, `object`, `version`, `list` and
-//!   `multipart` hold the operations by family;
+//! * `client`: [`S3Client`], its configuration, requests with retries; `bucket`, `object`,
+//!   `version`, `list` and `multipart` hold the operations by family;
 //! * `endpoint`, `encode`, `sign`: addresses, encoded names, signatures;
 //! * `pool`, `secure`, `body`: connections and responses, TLS, request bodies;
 //! * `content`: checks content against stored checksums;
@@ -15,9 +16,11 @@
 //! Invariants:
 //! * A connection returns to the pool only after its response was read to the end.
 //! * There are never more connections at once than configured.
-//! * A body of known length is transferred completely or the exchange fails. Neither direction truncates silently.
+//! * A body of known length is transferred completely or the exchange fails. Neither direction
+//!   truncates silently.
 //!
-//! Not here: which certificates to trust ([`Secure`] is the caller's), virtual-host addressing, chunked signatures.
+//! Not here: which certificates to trust ([`Secure`] is the caller's), virtual-host addressing,
+//! chunked signatures.
 
 mod body;
 mod bucket;

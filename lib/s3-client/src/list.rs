@@ -57,7 +57,11 @@ pub struct ListPages<'a> {
 
 impl S3Client {
     /// Returns one page of a listing.
-    pub async fn list_objects_v2(&self, bucket: &str, request: &ListRequest) -> Result<ListPage, Error> {
+    pub async fn list_objects_v2(
+        &self,
+        bucket: &str,
+        request: &ListRequest,
+    ) -> Result<ListPage, Error> {
         let max_keys = request.max_keys.map(|count| count.to_string());
         let mut query =
             vec![("list-type", "2"), ("encoding-type", "url"), ("prefix", request.prefix.as_str())];
@@ -68,7 +72,9 @@ impl S3Client {
             ("continuation-token", &request.continuation_token),
         ];
         query.extend(
-            optional.into_iter().filter_map(|(name, value)| value.as_deref().map(|value| (name, value))),
+            optional
+                .into_iter()
+                .filter_map(|(name, value)| value.as_deref().map(|value| (name, value))),
         );
         let mut response = self.send(Call::bucket(Method::GET, bucket)?.query(&query)).await?;
         let headers = std::mem::take(&mut response.head.headers);
@@ -116,7 +122,9 @@ fn page(document: xml::ListBucketResult) -> Result<ListPage, Error> {
     page.next_continuation_token = match (document.is_truncated, document.next_continuation_token) {
         (true, Some(token)) => Some(token),
         (true, None) => {
-            return Err(Error::Response("the listing is truncated but has no continuation token".into()));
+            return Err(Error::Response(
+                "the listing is truncated but has no continuation token".into(),
+            ));
         }
         (false, _) => None,
     };
@@ -134,7 +142,8 @@ mod tests {
     #[test]
     fn names_are_decoded_only_where_the_server_encoded_them() {
         let entry = "<Contents><Key>a%20b+c</Key><Size>1</Size></Contents>";
-        let encoded = format!("<ListBucketResult>{entry}<EncodingType>url</EncodingType></ListBucketResult>");
+        let encoded =
+            format!("<ListBucketResult>{entry}<EncodingType>url</EncodingType></ListBucketResult>");
         assert_eq!(page(document(&encoded)).unwrap().objects[0].key, "a b c");
         let plain = format!("<ListBucketResult>{entry}</ListBucketResult>");
         assert_eq!(page(document(&plain)).unwrap().objects[0].key, "a%20b+c");

@@ -28,8 +28,8 @@ pub struct StoredPart {
     pub size_bytes: u64,
 }
 
-/// Returns the entity tag, without quotes, that an object gets if it is made of these parts. `None` if a part's own tag
-/// is no MD5.
+/// Returns the entity tag, without quotes, that an object gets if it is made of these parts. `None`
+/// if a part's own tag is no MD5.
 pub fn etag_of_parts(parts: &[UploadedPart]) -> Option<String> {
     let mut digest = Md5::new();
     for part in parts {
@@ -52,7 +52,8 @@ impl S3Client {
         // The first page is enough: longer keys with this prefix come after the key itself.
         let query = [("uploads", ""), ("encoding-type", "url"), ("prefix", key)];
         let body = self.call(Call::bucket(Method::GET, bucket)?.query(&query)).await?;
-        let document: xml::ListMultipartUploadsResult = xml::read("ListMultipartUploadsResult", &body)?;
+        let document: xml::ListMultipartUploadsResult =
+            xml::read("ListMultipartUploadsResult", &body)?;
         let encoded = document.encoding_type.as_deref() == Some("url");
         let mut ids = Vec::new();
         for upload in document.upload {
@@ -83,20 +84,24 @@ impl S3Client {
             let last = parts.last().map_or(0, |stored| stored.part.number);
             match document.is_truncated {
                 false => return Ok(parts),
-                true if last <= after => return Err(Error::Response("the listing does not advance".into())),
+                true if last <= after => {
+                    return Err(Error::Response("the listing does not advance".into()));
+                }
                 true => after = last,
             }
         }
     }
 
-    /// Starts an upload and returns its id. `headers` hold the content type and metadata of the future object.
+    /// Starts an upload and returns its id. `headers` hold the content type and metadata of the
+    /// future object.
     pub async fn create_multipart_upload(
         &self,
         bucket: &str,
         key: &str,
         headers: HeaderMap,
     ) -> Result<String, Error> {
-        let call = Call { headers, ..Call::object(Method::POST, bucket, key)?.query(&[("uploads", "")]) };
+        let call =
+            Call { headers, ..Call::object(Method::POST, bucket, key)?.query(&[("uploads", "")]) };
         let document: xml::InitiateMultipartUploadResult =
             xml::read("InitiateMultipartUploadResult", &self.call(call).await?)?;
         Ok(document.upload_id)
@@ -113,10 +118,17 @@ impl S3Client {
     ) -> Result<UploadedPart, Error> {
         let number_text = number.to_string();
         let query = [("partNumber", number_text.as_str()), ("uploadId", upload_id)];
-        let response =
-            self.send(Call::object(Method::PUT, bucket, key)?.query(&query).payload(payload)).await?;
-        let etag = response.head.headers.get(ETAG).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        let etag = etag.ok_or_else(|| Error::Response("a part was stored without an ETag".into()))?;
+        let response = self
+            .send(Call::object(Method::PUT, bucket, key)?.query(&query).payload(payload))
+            .await?;
+        let etag = response
+            .head
+            .headers
+            .get(ETAG)
+            .and_then(|value| value.to_str().ok())
+            .map(str::to_owned);
+        let etag =
+            etag.ok_or_else(|| Error::Response("a part was stored without an ETag".into()))?;
         response.collect(xml::DOCUMENT_BYTES_MAX).await?;
         Ok(UploadedPart { number, etag })
     }
@@ -143,8 +155,10 @@ impl S3Client {
     ) -> Result<String, Error> {
         let query = [("uploadId", upload_id)];
         let payload = Payload::from(xml::complete_request(parts).into_bytes());
-        let call =
-            Call { headers, ..Call::object(Method::POST, bucket, key)?.query(&query).payload(payload) };
+        let call = Call {
+            headers,
+            ..Call::object(Method::POST, bucket, key)?.query(&query).payload(payload)
+        };
         let document: xml::CompleteMultipartUploadResult =
             xml::read("CompleteMultipartUploadResult", &self.call(call).await?)?;
         Ok(document.etag)

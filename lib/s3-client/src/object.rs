@@ -115,7 +115,12 @@ impl GetObject {
 
 impl S3Client {
     /// Stores an object.
-    pub async fn put_object(&self, bucket: &str, key: &str, payload: Payload) -> Result<PutOutcome, Error> {
+    pub async fn put_object(
+        &self,
+        bucket: &str,
+        key: &str,
+        payload: Payload,
+    ) -> Result<PutOutcome, Error> {
         self.put_object_with(bucket, key, payload, HeaderMap::new()).await
     }
 
@@ -134,7 +139,8 @@ impl S3Client {
         Ok(PutOutcome { headers })
     }
 
-    /// Copies an object of at most 5 GiB within the server, with its metadata. Returns the copy's entity tag.
+    /// Copies an object of at most 5 GiB within the server, with its metadata. Returns the copy's
+    /// entity tag.
     pub async fn copy_object(
         &self,
         from_bucket: &str,
@@ -146,9 +152,13 @@ impl S3Client {
         Ok(self.copy(&source, Call::object(Method::PUT, bucket, key)?).await?.etag)
     }
 
-    /// Sends a request that copies an object. `source` is the encoded path of the object, with its version if
-    /// one is meant.
-    pub(crate) async fn copy(&self, source: &str, mut call: Call<'_>) -> Result<CopyOutcome, Error> {
+    /// Sends a request that copies an object. `source` is the encoded path of the object, with its
+    /// version if one is meant.
+    pub(crate) async fn copy(
+        &self,
+        source: &str,
+        mut call: Call<'_>,
+    ) -> Result<CopyOutcome, Error> {
         let value = HeaderValue::from_str(source).expect("an encoded path fits a header");
         call.headers.insert(COPY_SOURCE, value);
         let mut response = self.send(call).await?;
@@ -163,7 +173,8 @@ impl S3Client {
         self.get(self.with_checksum(Call::object(Method::GET, bucket, key)?)).await
     }
 
-    /// Starts to read the bytes from `first` to `last` inclusive, or to the end if `last` is `None`.
+    /// Starts to read the bytes from `first` to `last` inclusive, or to the end if `last` is
+    /// `None`.
     pub async fn get_object_range(
         &self,
         bucket: &str,
@@ -193,7 +204,8 @@ impl S3Client {
 
     /// Returns the headers of an object.
     pub async fn head_object(&self, bucket: &str, key: &str) -> Result<ObjectHead, Error> {
-        let response = self.send(self.with_checksum(Call::object(Method::HEAD, bucket, key)?)).await?;
+        let response =
+            self.send(self.with_checksum(Call::object(Method::HEAD, bucket, key)?)).await?;
         Ok(ObjectHead { headers: response.head.headers })
     }
 
@@ -205,7 +217,8 @@ impl S3Client {
         call
     }
 
-    /// Deletes an object and returns the response headers. S3 reports success even if the object does not exist.
+    /// Deletes an object and returns the response headers. S3 reports success even if the object
+    /// does not exist.
     pub async fn delete_object(&self, bucket: &str, key: &str) -> Result<HeaderMap, Error> {
         self.delete_object_with(bucket, key, HeaderMap::new()).await
     }
@@ -228,8 +241,8 @@ impl S3Client {
         Ok(headers)
     }
 
-    /// Deletes up to 1,000 objects in one request and returns the failures. An object is a key. With a version
-    /// id, only this version is deleted, for good.
+    /// Deletes up to 1,000 objects in one request and returns the failures. An object is a key.
+    /// With a version id, only this version is deleted, for good.
     pub async fn delete_objects(
         &self,
         bucket: &str,
@@ -239,14 +252,18 @@ impl S3Client {
             return Ok(Vec::new());
         }
         if objects.len() > DELETE_KEYS_MAX {
-            return Err(Error::Request(format!("{} keys are more than {DELETE_KEYS_MAX}", objects.len())));
+            return Err(Error::Request(format!(
+                "{} keys are more than {DELETE_KEYS_MAX}",
+                objects.len()
+            )));
         }
         let document = xml::delete_request(objects);
         let digest = STANDARD.encode(Md5::digest(document.as_bytes()));
         let mut call = Call::bucket(Method::POST, bucket)?
             .query(&[("delete", "")])
             .payload(document.into_bytes().into());
-        call.headers.insert(CONTENT_MD5, HeaderValue::from_str(&digest).expect("base64 fits a header"));
+        call.headers
+            .insert(CONTENT_MD5, HeaderValue::from_str(&digest).expect("base64 fits a header"));
         let result: xml::DeleteResult = xml::read("DeleteResult", &self.call(call).await?)?;
         let errors = result.errors.into_iter();
         Ok(errors

@@ -1,14 +1,17 @@
 //! A pool of kept-alive connections with a maximum size.
 //!
-//! Each exchange holds a permit for one connection from before it takes the connection until its response is read or
-//! dropped. So N workers that share a client with N connections have one each. The connection returned last is taken
-//! first, because the server is least likely to have closed it.
+//! Each exchange holds a permit for one connection from before it takes the connection until its
+//! response is read or dropped. So N workers that share a client with N connections have one each.
+//! The connection returned last is taken first, because the server is least likely to have closed
+//! it.
 //!
-//! The server may close an idle connection at any time. If this happens before the request is written, hyper returns
-//! the request, and it is sent on another connection. If it was written, the caller decides about a retry.
+//! The server may close an idle connection at any time. If this happens before the request is
+//! written, hyper returns the request, and it is sent on another connection. If it was written, the
+//! caller decides about a retry.
 //!
 //! Invariants:
-//! * A connection returns to the pool only after its response was read to the end. Dropping a response closes it.
+//! * A connection returns to the pool only after its response was read to the end. Dropping a
+//!   response closes it.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -68,7 +71,8 @@ impl Pool {
         self: &Arc<Self>,
         mut request: Request<RequestBody>,
     ) -> Result<Response, Error> {
-        let permit = Arc::clone(&self.permits).acquire_owned().await.expect("the semaphore is never closed");
+        let permit =
+            Arc::clone(&self.permits).acquire_owned().await.expect("the semaphore is never closed");
         loop {
             let (mut connection, fresh) = match self.take_idle().await {
                 Some(connection) => (connection, false),
@@ -93,7 +97,8 @@ impl Pool {
         }
     }
 
-    /// Sends a document to `path` and returns status and body of the answer, which has at most `limit` bytes.
+    /// Sends a document to `path` and returns status and body of the answer, which has at most
+    /// `limit` bytes.
     ///
     /// # Errors
     ///
@@ -107,7 +112,8 @@ impl Pool {
     ) -> Result<(StatusCode, Bytes), Error> {
         let mut request = Request::new(Payload::from(document).into_body());
         *request.method_mut() = Method::POST;
-        *request.uri_mut() = path.parse().map_err(|_| Error::Request(format!("{path:?} is no path")))?;
+        *request.uri_mut() =
+            path.parse().map_err(|_| Error::Request(format!("{path:?} is no path")))?;
         *request.headers_mut() = headers;
         request.headers_mut().insert(HOST, self.endpoint.authority().clone());
         let response = self.exchange(request).await?;
@@ -115,8 +121,9 @@ impl Pool {
         Ok((status, response.collect(limit).await?))
     }
 
-    /// Opens connections in advance until `count` are idle, so that the first requests of a benchmark are not slowed
-    /// down. Idle connections hold no permits, so they are counted against those that are free.
+    /// Opens connections in advance until `count` are idle, so that the first requests of a
+    /// benchmark are not slowed down. Idle connections hold no permits, so they are counted against
+    /// those that are free.
     pub(crate) async fn open(&self, count: usize) -> Result<(), Error> {
         while self.idle.lock().len() < count.min(self.permits.available_permits()) {
             let connection = self.connect().await?;
@@ -136,12 +143,15 @@ impl Pool {
 
     async fn connect(&self) -> Result<Connection, Error> {
         let failed = |source| Error::Connect { address: self.endpoint.to_string(), source };
-        let stream =
-            timeout(self.connect_timeout, TcpStream::connect((self.endpoint.host(), self.endpoint.port())))
-                .await
-                .map_err(|_| Error::Timeout(self.connect_timeout))?
-                .map_err(failed)?;
-        // The head of a request and the last piece of its body must be sent without waiting for an acknowledgement.
+        let stream = timeout(
+            self.connect_timeout,
+            TcpStream::connect((self.endpoint.host(), self.endpoint.port())),
+        )
+        .await
+        .map_err(|_| Error::Timeout(self.connect_timeout))?
+        .map_err(failed)?;
+        // The head of a request and the last piece of its body must be sent without waiting for an
+        // acknowledgement.
         stream.set_nodelay(true).map_err(failed)?;
         if !self.endpoint.is_https() {
             return speak(stream).await;
@@ -150,7 +160,8 @@ impl Pool {
             let reason = "needs TLS, and nobody is named whose certificates are trusted";
             return Err(Error::Endpoint { endpoint: self.endpoint.to_string(), reason });
         };
-        let shaken = timeout(self.connect_timeout, secure.secure(self.endpoint.host(), stream)).await;
+        let shaken =
+            timeout(self.connect_timeout, secure.secure(self.endpoint.host(), stream)).await;
         speak(shaken.map_err(|_| Error::Timeout(self.connect_timeout))?.map_err(failed)?).await
     }
 }
@@ -213,7 +224,8 @@ impl Response {
         Err(Error::TooLarge { limit })
     }
 
-    /// Reads the body to its end. If it is longer than `limit` bytes, the connection is closed instead.
+    /// Reads the body to its end. If it is longer than `limit` bytes, the connection is closed
+    /// instead.
     pub(crate) async fn discard(self, limit: usize) -> Result<(), Error> {
         match self.collect(limit).await {
             Ok(_) | Err(Error::TooLarge { .. }) => Ok(()),

@@ -1,9 +1,11 @@
-//! Signs requests with Signature Version 4: in the `Authorization` header, or in the query of a presigned URL.
+//! Signs requests with Signature Version 4: in the `Authorization` header, or in the query of a
+//! presigned URL.
 //!
-//! `aws-sigv4` has a signer for whole requests, but it derives the signing key anew for each request (four HMACs) and
-//! copies every header twice. Under a benchmark that would be the client's largest cost. So the canonical request is
-//! built here, the key is kept for its day, and only key derivation and signature come from the crate. The tests
-//! compare the result with that of the crate's own signer.
+//! `aws-sigv4` has a signer for whole requests, but it derives the signing key anew for each
+//! request (four HMACs) and copies every header twice. Under a benchmark that would be the client's
+//! largest cost. So the canonical request is built here, the key is kept for its day, and only key
+//! derivation and signature come from the crate. The tests compare the result with that of the
+//! crate's own signer.
 //!
 //! Invariants:
 //! * Every header of a request except `content-length` is signed.
@@ -25,7 +27,8 @@ use crate::encode;
 use crate::error::Error;
 
 /// The SHA-256 of an empty body in hexadecimal, sent with every request without a body.
-pub(crate) const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+pub(crate) const EMPTY_SHA256: &str =
+    "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 /// Sent instead of the digest if the signature does not cover the body.
 pub(crate) const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
@@ -90,7 +93,8 @@ impl Signer {
         Self { credentials, region, current: Mutex::new(None) }
     }
 
-    /// Adds date, payload digest, token and signature to `headers`, which must already contain `host`.
+    /// Adds date, payload digest, token and signature to `headers`, which must already contain
+    /// `host`.
     pub(crate) fn sign(
         &self,
         now_ms: u64,
@@ -108,7 +112,8 @@ impl Signer {
             headers.insert(SECURITY_TOKEN, header_value(token)?);
         }
 
-        let (canonical, signed_at) = canonical_request(method, path, query, payload_sha256, headers)?;
+        let (canonical, signed_at) =
+            canonical_request(method, path, query, payload_sha256, headers)?;
         let signed_headers = &canonical[signed_at..canonical.len() - payload_sha256.len() - 1];
         let signature = moment.signature(&canonical);
         let authorization = format!(
@@ -119,7 +124,8 @@ impl Signer {
         Ok(())
     }
 
-    /// Returns the query of a presigned URL. Its signature covers no header but `host`, and not the body.
+    /// Returns the query of a presigned URL. Its signature covers no header but `host`, and not the
+    /// body.
     pub(crate) fn presign(
         &self,
         now_ms: u64,
@@ -139,7 +145,10 @@ impl Signer {
             ("X-Amz-SignedHeaders", HOST.as_str()),
         ];
         pairs.extend(
-            self.credentials.session_token.iter().map(|token| ("X-Amz-Security-Token", token.as_str())),
+            self.credentials
+                .session_token
+                .iter()
+                .map(|token| ("X-Amz-Security-Token", token.as_str())),
         );
         let query = encode::query(&pairs);
         let headers = HeaderMap::from_iter([(HOST, host.clone())]);
@@ -147,7 +156,8 @@ impl Signer {
         Ok(format!("{query}&X-Amz-Signature={}", moment.signature(&canonical)))
     }
 
-    /// Returns the date texts and the key for this second. They are computed only when the second or the day changes.
+    /// Returns the date texts and the key for this second. They are computed only when the second
+    /// or the day changes.
     fn moment(&self, unix_s: u64) -> Result<Arc<Moment>, Error> {
         let mut current = self.current.lock();
         if let Some(moment) = current.as_ref().filter(|moment| moment.unix_s == unix_s) {
@@ -159,7 +169,8 @@ impl Signer {
             Some(moment) => moment.key.clone(),
             None => {
                 let time = UNIX_EPOCH + Duration::from_secs(unix_s);
-                let key = generate_signing_key(&self.credentials.secret_key, time, &self.region, "s3");
+                let key =
+                    generate_signing_key(&self.credentials.secret_key, time, &self.region, "s3");
                 Zeroizing::new(key.as_ref().to_vec())
             }
         };
@@ -192,7 +203,8 @@ fn canonical_request(
     payload_sha256: &str,
     headers: &HeaderMap,
 ) -> Result<(String, usize), Error> {
-    let mut names: Vec<&HeaderName> = headers.keys().filter(|name| *name != AUTHORIZATION).collect();
+    let mut names: Vec<&HeaderName> =
+        headers.keys().filter(|name| *name != AUTHORIZATION).collect();
     names.sort_unstable_by_key(|name| name.as_str());
     let mut text = String::with_capacity(512 + path.len() + query.len());
     write!(text, "{method}\n{path}\n{query}\n").expect("a String takes every write");
@@ -201,8 +213,9 @@ fn canonical_request(
         text.push(':');
         for (index, value) in headers.get_all(*name).iter().enumerate() {
             // Some servers return metadata as UTF-8, and sign it so.
-            let value = std::str::from_utf8(value.as_bytes())
-                .map_err(|_| Error::Request(format!("header {name} has a value that is not UTF-8")))?;
+            let value = std::str::from_utf8(value.as_bytes()).map_err(|_| {
+                Error::Request(format!("header {name} has a value that is not UTF-8"))
+            })?;
             if index > 0 {
                 text.push(',');
             }
@@ -260,8 +273,15 @@ mod tests {
     const NOW_S: u64 = 1_791_000_000;
 
     /// Returns the `authorization` header that Amazon's own signer makes for the same request.
-    fn reference(method: &str, path: &str, query: &str, sha256: &str, headers: &HeaderMap) -> String {
-        let identity = aws_credential_types::Credentials::new("AKID", "secret", None, None, "test").into();
+    fn reference(
+        method: &str,
+        path: &str,
+        query: &str,
+        sha256: &str,
+        headers: &HeaderMap,
+    ) -> String {
+        let identity =
+            aws_credential_types::Credentials::new("AKID", "secret", None, None, "test").into();
         let mut settings = SigningSettings::default();
         settings.percent_encoding_mode = PercentEncodingMode::Single;
         settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
@@ -274,8 +294,11 @@ mod tests {
             .settings(settings)
             .build()
             .unwrap();
-        let uri =
-            if query.is_empty() { format!("http://h:9{path}") } else { format!("http://h:9{path}?{query}") };
+        let uri = if query.is_empty() {
+            format!("http://h:9{path}")
+        } else {
+            format!("http://h:9{path}?{query}")
+        };
         let pairs = headers.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap()));
         let body = SignableBody::Precomputed(sha256.to_owned());
         let request = SignableRequest::new(method, uri, pairs, body).unwrap();
@@ -309,7 +332,10 @@ mod tests {
                 query = encode::query(pairs);
             } else {
                 for (name, value) in pairs {
-                    headers.insert(HeaderName::from_bytes(name.as_bytes()).unwrap(), value.parse().unwrap());
+                    headers.insert(
+                        HeaderName::from_bytes(name.as_bytes()).unwrap(),
+                        value.parse().unwrap(),
+                    );
                 }
             }
             for sha256 in [EMPTY_SHA256, UNSIGNED_PAYLOAD] {
@@ -348,7 +374,8 @@ mod tests {
             let path = encode::path("b", "a b/é+//../x~");
             let uri = format!("http://h:9{path}");
             let request =
-                SignableRequest::new("PUT", uri, std::iter::empty(), SignableBody::UnsignedPayload).unwrap();
+                SignableRequest::new("PUT", uri, std::iter::empty(), SignableBody::UnsignedPayload)
+                    .unwrap();
             let (instructions, _) = sign(request, &params.into()).unwrap().into_parts();
             let expected: Vec<_> =
                 instructions.params().iter().map(|(name, value)| (*name, value.as_ref())).collect();
@@ -360,7 +387,9 @@ mod tests {
             };
             let signer = Signer::new(credentials, "eu-west-1".into());
             let host = HeaderValue::from_static("h:9");
-            let query = signer.presign(NOW_S * 1000, "PUT", &host, &path, Duration::from_secs(3600)).unwrap();
+            let query = signer
+                .presign(NOW_S * 1000, "PUT", &host, &path, Duration::from_secs(3600))
+                .unwrap();
             let mut pairs: Vec<_> = query.split('&').collect();
             pairs.sort_unstable();
             assert_eq!(pairs.join("&"), encode::query(&expected));

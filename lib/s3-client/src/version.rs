@@ -1,5 +1,5 @@
-//! Versions of objects: whether a bucket keeps them, listing and reading them, making an older one the current one, and
-//! deleting one.
+//! Versions of objects: whether a bucket keeps them, listing and reading them, making an older one
+//! the current one, and deleting one.
 //!
 //! Not here: deleting many versions in one request (`object`).
 
@@ -72,17 +72,20 @@ impl S3Client {
             None => Ok(Versioning::Unversioned),
             Some("Enabled") => Ok(Versioning::Enabled),
             Some("Suspended") => Ok(Versioning::Suspended),
-            Some(other) => Err(Error::Response(format!("the versioning of the bucket is {other:?}"))),
+            Some(other) => {
+                Err(Error::Response(format!("the versioning of the bucket is {other:?}")))
+            }
         }
     }
 
     /// Enables or suspends the versioning of a bucket.
     pub async fn set_versioning(&self, bucket: &str, is_enabled: bool) -> Result<(), Error> {
-        self.put_document(bucket, "", &[("versioning", "")], xml::versioning_request(is_enabled)).await
+        self.put_document(bucket, "", &[("versioning", "")], xml::versioning_request(is_enabled))
+            .await
     }
 
-    /// Writes an XML document about an object, or about the bucket if `key` is empty. `query` says which one, such as
-    /// `lifecycle`.
+    /// Writes an XML document about an object, or about the bucket if `key` is empty. `query` says
+    /// which one, such as `lifecycle`.
     pub async fn put_document(
         &self,
         bucket: &str,
@@ -94,7 +97,8 @@ impl S3Client {
         self.call(call.query(query).payload(document.into_bytes().into())).await.map(drop)
     }
 
-    /// Returns all versions and delete markers of the keys with this prefix: by key, then the newest first.
+    /// Returns all versions and delete markers of the keys with this prefix: by key, then the
+    /// newest first.
     pub fn version_pages<'a>(&'a self, bucket: &'a str, prefix: &'a str) -> VersionPages<'a> {
         let (after, headers) = (Some(Marker::default()), HeaderMap::new());
         VersionPages { client: self, bucket, prefix, after, headers }
@@ -110,26 +114,38 @@ impl S3Client {
         let part = part.map(|part| part.to_string());
         let mut query = version.query();
         query.extend(part.as_deref().map(|part| ("partNumber", part)));
-        self.get(self.with_checksum(Call::object(Method::GET, bucket, &version.key)?.query(&query))).await
+        self.get(self.with_checksum(Call::object(Method::GET, bucket, &version.key)?.query(&query)))
+            .await
     }
 
     /// Starts to read a version.
-    pub async fn get_version(&self, bucket: &str, key: &str, version_id: &str) -> Result<GetObject, Error> {
+    pub async fn get_version(
+        &self,
+        bucket: &str,
+        key: &str,
+        version_id: &str,
+    ) -> Result<GetObject, Error> {
         self.get(Call::object(Method::GET, bucket, key)?.query(&[("versionId", version_id)])).await
     }
 
-    /// Deletes a version for good and returns the response headers. S3 reports success even if it does not exist.
+    /// Deletes a version for good and returns the response headers. S3 reports success even if it
+    /// does not exist.
     pub async fn delete_version(
         &self,
         bucket: &str,
         key: &str,
         version_id: &str,
     ) -> Result<HeaderMap, Error> {
-        self.delete(Call::object(Method::DELETE, bucket, key)?.query(&[("versionId", version_id)])).await
+        self.delete(Call::object(Method::DELETE, bucket, key)?.query(&[("versionId", version_id)]))
+            .await
     }
 
     /// Returns the headers of a version.
-    pub async fn head_version(&self, bucket: &str, version: &VersionEntry) -> Result<ObjectHead, Error> {
+    pub async fn head_version(
+        &self,
+        bucket: &str,
+        version: &VersionEntry,
+    ) -> Result<ObjectHead, Error> {
         let call = Call::object(Method::HEAD, bucket, &version.key)?;
         let response = self.send(call.query(&version.query())).await?;
         Ok(ObjectHead { headers: response.head.headers })
@@ -148,8 +164,8 @@ impl S3Client {
         Ok(document.tag_set.tag.into_iter().map(|tag| (tag.key, tag.value)).collect())
     }
 
-    /// Makes a version the current one by copying it onto its own key, with its metadata, tags and storage
-    /// class. `headers` may hold preconditions.
+    /// Makes a version the current one by copying it onto its own key, with its metadata, tags and
+    /// storage class. `headers` may hold preconditions.
     pub async fn restore_version(
         &self,
         bucket: &str,
@@ -157,11 +173,13 @@ impl S3Client {
         headers: HeaderMap,
     ) -> Result<CopyOutcome, Error> {
         let path = encode::path(bucket, &version.key);
-        let source = format!("{path}?{}", encode::query(&[("versionId", version.version_id.as_str())]));
+        let source =
+            format!("{path}?{}", encode::query(&[("versionId", version.version_id.as_str())]));
         let mut call = Call { headers, ..Call::object(Method::PUT, bucket, &version.key)? };
         if !version.storage_class.is_empty() {
-            let class = HeaderValue::from_str(&version.storage_class)
-                .map_err(|_| Error::Request(format!("storage class {:?}", version.storage_class)))?;
+            let class = HeaderValue::from_str(&version.storage_class).map_err(|_| {
+                Error::Request(format!("storage class {:?}", version.storage_class))
+            })?;
             call.headers.insert(STORAGE_CLASS, class);
         }
         self.copy(&source, call).await
@@ -171,7 +189,8 @@ impl S3Client {
 impl VersionEntry {
     /// Returns the query that names the version.
     pub(crate) fn query(&self) -> Vec<(&str, &str)> {
-        let named = (!self.version_id.is_empty()).then_some(("versionId", self.version_id.as_str()));
+        let named =
+            (!self.version_id.is_empty()).then_some(("versionId", self.version_id.as_str()));
         named.into_iter().collect()
     }
 }
@@ -186,9 +205,11 @@ impl VersionPages<'_> {
     pub async fn next(&mut self) -> Result<Option<Vec<VersionEntry>>, Error> {
         let Some(after) = self.after.take() else { return Ok(None) };
         let mut query = vec![("versions", ""), ("encoding-type", "url"), ("prefix", self.prefix)];
-        let markers = [("key-marker", after.key.as_str()), ("version-id-marker", after.version_id.as_str())];
+        let markers =
+            [("key-marker", after.key.as_str()), ("version-id-marker", after.version_id.as_str())];
         query.extend(markers.into_iter().filter(|(_, value)| !value.is_empty()));
-        let mut response = self.client.send(Call::bucket(Method::GET, self.bucket)?.query(&query)).await?;
+        let mut response =
+            self.client.send(Call::bucket(Method::GET, self.bucket)?.query(&query)).await?;
         self.headers = std::mem::take(&mut response.head.headers);
         let body = response.collect(xml::DOCUMENT_BYTES_MAX).await?;
         let (versions, next) = page(xml::read("ListVersionsResult", &body)?)?;
@@ -222,7 +243,9 @@ fn page(document: xml::ListVersionsResult) -> Result<(Vec<VersionEntry>, Option<
         }
     }
     if is_truncated && next.key.is_empty() {
-        return Err(Error::Response("the listing is truncated but does not say where it continues".into()));
+        return Err(Error::Response(
+            "the listing is truncated but does not say where it continues".into(),
+        ));
     }
     Ok((versions, is_truncated.then_some(next)))
 }
@@ -266,7 +289,9 @@ mod tests {
         .unwrap();
         let ids: Vec<_> = versions
             .iter()
-            .map(|version| (version.key.as_str(), version.version_id.as_str(), version.is_delete_marker))
+            .map(|version| {
+                (version.key.as_str(), version.version_id.as_str(), version.is_delete_marker)
+            })
             .collect();
         assert_eq!(ids, [("a", "null", false), ("a b", "v2", true), ("a b", "v1", false)]);
         assert_eq!((versions[0].size_bytes, versions[0].etag.as_str()), (7, "\"e\""));

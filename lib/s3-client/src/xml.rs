@@ -1,7 +1,7 @@
 //! Writes and reads the XML documents of S3.
 //!
-//! Keys in listings are percent-encoded (`encoding-type=url`), so that XML's rules on whitespace and control characters
-//! cannot change them. Unknown elements are skipped, because servers differ.
+//! Keys in listings are percent-encoded (`encoding-type=url`), so that XML's rules on whitespace
+//! and control characters cannot change them. Unknown elements are skipped, because servers differ.
 
 use std::fmt::Write;
 
@@ -14,7 +14,8 @@ use serde::de::DeserializeOwned;
 use crate::error::{Error, S3Error};
 use crate::multipart::UploadedPart;
 
-/// Maximum length of a document in bytes: four pages of 1,000 keys of 1,024 bytes, each byte encoded as three.
+/// Maximum length of a document in bytes: four pages of 1,000 keys of 1,024 bytes, each byte
+/// encoded as three.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Deserialize)]
@@ -47,7 +48,8 @@ pub(crate) struct CommonPrefix {
     pub(crate) prefix: String,
 }
 
-/// Versions and delete markers alternate, so the elements are read as one list that keeps their order.
+/// Versions and delete markers alternate, so the elements are read as one list that keeps their
+/// order.
 #[derive(Debug, Deserialize)]
 pub(crate) struct ListVersionsResult {
     #[serde(rename = "$value", default)]
@@ -212,10 +214,12 @@ struct ErrorDocument {
 
 /// Reads a document whose root element is `root`.
 ///
-/// Some operations may send status 200 and then an error, so a document with the root `<Error>` gives an error.
+/// Some operations may send status 200 and then an error, so a document with the root `<Error>`
+/// gives an error.
 pub(crate) fn read<T: DeserializeOwned>(root: &str, body: &Bytes) -> Result<T, Error> {
     let text = std::str::from_utf8(body).map_err(|_| Error::Response("XML is not UTF-8".into()))?;
-    let found = root_name(text).ok_or_else(|| Error::Response(format!("no XML where {root} should be")))?;
+    let found =
+        root_name(text).ok_or_else(|| Error::Response(format!("no XML where {root} should be")))?;
     if found == "Error" {
         return Err(error(StatusCode::OK, &HeaderMap::new(), body));
     }
@@ -233,16 +237,26 @@ pub(crate) fn error(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Err
         .and_then(|text| quick_xml::de::from_str(text).ok())
         .unwrap_or_default();
     let header = || {
-        headers.get("x-amz-request-id").and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+        headers
+            .get("x-amz-request-id")
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+            .to_owned()
     };
     let request_id = if document.request_id.is_empty() { header() } else { document.request_id };
-    Error::S3(Box::new(S3Error { status, code: document.code, message: document.message, request_id }))
+    Error::S3(Box::new(S3Error {
+        status,
+        code: document.code,
+        message: document.message,
+        request_id,
+    }))
 }
 
 /// Returns the body of a DeleteObjects request, which asks only for failures.
 pub(crate) fn delete_request(objects: &[(&str, Option<&str>)]) -> String {
-    let mut text =
-        String::from("<Delete xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Quiet>true</Quiet>");
+    let mut text = String::from(
+        "<Delete xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Quiet>true</Quiet>",
+    );
     for (key, version_id) in objects {
         text.push_str("<Object><Key>");
         push_escaped(&mut text, key);
@@ -275,7 +289,8 @@ pub(crate) fn complete_request(parts: &[UploadedPart]) -> String {
 /// Returns the body of a CreateBucket request for a region other than us-east-1.
 pub(crate) fn location_request(region: &str) -> String {
     let mut text = String::from(
-        "<CreateBucketConfiguration xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><LocationConstraint>",
+        "<CreateBucketConfiguration xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
+         <LocationConstraint>",
     );
     push_escaped(&mut text, region);
     text.push_str("</LocationConstraint></CreateBucketConfiguration>");
@@ -286,11 +301,13 @@ pub(crate) fn location_request(region: &str) -> String {
 pub(crate) fn versioning_request(is_enabled: bool) -> String {
     let status = if is_enabled { "Enabled" } else { "Suspended" };
     format!(
-        "<VersioningConfiguration xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Status>{status}</Status></VersioningConfiguration>"
+        "<VersioningConfiguration xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
+         <Status>{status}</Status></VersioningConfiguration>"
     )
 }
 
-/// Appends `raw` with XML escapes. Control characters are escaped too, because a parser may change them otherwise.
+/// Appends `raw` with XML escapes. Control characters are escaped too, because a parser may change
+/// them otherwise.
 fn push_escaped(text: &mut String, raw: &str) {
     for character in raw.chars() {
         match character {
@@ -344,17 +361,20 @@ mod tests {
 
     #[test]
     fn empty_listing_is_read() {
-        let body =
-            Bytes::from_static(b"<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>");
+        let body = Bytes::from_static(
+            b"<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>",
+        );
         let list: ListBucketResult = read("ListBucketResult", &body).unwrap();
         assert!(!list.is_truncated && list.contents.is_empty());
     }
 
     #[test]
     fn error_in_a_successful_response_is_an_error() {
-        let body = Bytes::from_static(b"<Error><Code>InternalError</Code><Message>later</Message></Error>");
-        let error =
-            read::<CompleteMultipartUploadResult>("CompleteMultipartUploadResult", &body).unwrap_err();
+        let body = Bytes::from_static(
+            b"<Error><Code>InternalError</Code><Message>later</Message></Error>",
+        );
+        let error = read::<CompleteMultipartUploadResult>("CompleteMultipartUploadResult", &body)
+            .unwrap_err();
         assert_eq!(error.kind(), "InternalError");
         assert!(error.is_retryable(false));
     }
@@ -367,8 +387,9 @@ mod tests {
             "<html></html>",
             "<ListBucketResult><Contents><Key>a</Key></Contents></ListBucketResult>",
         ] {
-            let error = read::<ListBucketResult>("ListBucketResult", &Bytes::from_static(body.as_bytes()))
-                .unwrap_err();
+            let error =
+                read::<ListBucketResult>("ListBucketResult", &Bytes::from_static(body.as_bytes()))
+                    .unwrap_err();
             assert!(matches!(error, Error::Response(_)), "{body}: {error}");
         }
     }
@@ -394,7 +415,8 @@ mod tests {
 
     #[test]
     fn keys_survive_the_delete_document() {
-        let text = delete_request(&[("a&b<c>\"d", None), ("line\nfeed\r", None), (" space ", Some("v1"))]);
+        let text =
+            delete_request(&[("a&b<c>\"d", None), ("line\nfeed\r", None), (" space ", Some("v1"))]);
         assert!(text.contains("<Key>a&amp;b&lt;c&gt;&quot;d</Key>"));
         assert!(text.contains("<Key>line&#xA;feed&#xD;</Key>"));
         assert!(text.contains("<Object><Key> space </Key><VersionId>v1</VersionId></Object>"));

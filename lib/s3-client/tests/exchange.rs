@@ -1,4 +1,5 @@
-//! How the client handles connections, failures and broken responses, tested against a scripted server on loopback.
+//! How the client handles connections, failures and broken responses, tested against a scripted
+//! server on loopback.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
@@ -30,7 +31,8 @@ struct Server {
 }
 
 impl Server {
-    /// Starts a server. `script` returns the reaction to a request from its number, which begins at 0.
+    /// Starts a server. `script` returns the reaction to a request from its number, which begins
+    /// at 0.
     async fn start(script: impl Fn(usize) -> Act + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
@@ -92,8 +94,10 @@ async fn read_request(stream: &mut TcpStream) -> Option<(String, Vec<u8>)> {
         }
     };
     let head = String::from_utf8(bytes[..head_end].to_vec()).unwrap().to_lowercase();
-    let length =
-        head.lines().find_map(|line| line.strip_prefix("content-length: ")).map_or(0, |n| n.parse().unwrap());
+    let length = head
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: "))
+        .map_or(0, |n| n.parse().unwrap());
     while bytes.len() < head_end + length {
         if stream.read_buf(&mut bytes).await.ok()? == 0 {
             return None;
@@ -139,9 +143,9 @@ async fn connections_stay_within_the_limit() {
     let mut tasks = Vec::new();
     for _ in 0..16 {
         let client = client.clone();
-        tasks.push(tokio::spawn(
-            async move { client.get_object("b", "k").await.unwrap().drain().await.unwrap() },
-        ));
+        tasks.push(tokio::spawn(async move {
+            client.get_object("b", "k").await.unwrap().drain().await.unwrap()
+        }));
     }
     for task in tasks {
         assert_eq!(task.await.unwrap(), 5);
@@ -164,7 +168,8 @@ async fn connection_closed_by_the_server_between_requests_is_replaced() {
 async fn busy_server_is_asked_again_only_if_allowed() {
     let server = Server::start(|number| Act::Answer(if number < 2 { BUSY } else { OK })).await;
     let mut config = server.config();
-    let error = S3Client::new(config.clone()).put_object("b", "k", Payload::empty()).await.unwrap_err();
+    let error =
+        S3Client::new(config.clone()).put_object("b", "k", Payload::empty()).await.unwrap_err();
     assert_eq!(error.kind(), "SlowDown");
     config.attempts = 2;
     S3Client::new(config).put_object("b", "k", Payload::from(b"x".as_slice())).await.unwrap();
@@ -202,7 +207,8 @@ async fn connection_that_breaks_before_the_answer_is_an_error() {
 #[tokio::test]
 async fn silent_server_is_given_up() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut config = Config::new(format!("http://{}", listener.local_addr().unwrap()).parse().unwrap());
+    let mut config =
+        Config::new(format!("http://{}", listener.local_addr().unwrap()).parse().unwrap());
     config.attempts = 1;
     config.response_timeout = std::time::Duration::from_millis(20);
     let error = S3Client::new(config).head_bucket("b").await.unwrap_err();
@@ -234,8 +240,14 @@ async fn anonymous_requests_are_plain_http() {
 async fn signed_and_unsigned_payloads_say_so() {
     let server = Server::start(|_| Act::Answer(OK)).await;
     let mut config = server.config();
-    S3Client::new(config.clone()).put_object("b", "k", Payload::from(b"".as_slice())).await.unwrap();
-    S3Client::new(config.clone()).put_object("b", "k", Payload::from(b"x".as_slice())).await.unwrap();
+    S3Client::new(config.clone())
+        .put_object("b", "k", Payload::from(b"".as_slice()))
+        .await
+        .unwrap();
+    S3Client::new(config.clone())
+        .put_object("b", "k", Payload::from(b"x".as_slice()))
+        .await
+        .unwrap();
     config.payload = PayloadMode::Unsigned;
     S3Client::new(config).put_object("b", "k", Payload::from(b"x".as_slice())).await.unwrap();
     let seen = server.seen();
@@ -248,14 +260,18 @@ async fn signed_and_unsigned_payloads_say_so() {
 #[tokio::test]
 async fn range_that_the_server_ignores_is_an_error() {
     let server = Server::start(|_| Act::Answer(HELLO)).await;
-    let error = S3Client::new(server.config()).get_object_range("b", "k", 1, Some(2)).await.err().unwrap();
+    let error =
+        S3Client::new(server.config()).get_object_range("b", "k", 1, Some(2)).await.err().unwrap();
     assert!(matches!(error, Error::Response(_)), "{error}");
     assert!(server.seen()[0].head.contains("range: bytes=1-2"));
 }
 
 #[tokio::test]
 async fn listing_that_stands_still_ends() {
-    const PAGE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 123\r\n\r\n<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken></ListBucketResult>         ";
+    const PAGE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 123\r\n\r\n<ListBucketResult>\
+                        <IsTruncated>true</IsTruncated>\
+                        <NextContinuationToken>t</NextContinuationToken>\
+                        </ListBucketResult>         ";
     let server = Server::start(|_| Act::Answer(PAGE)).await;
     let client = S3Client::new(server.config());
     let mut pages = client.list_pages("b", ListRequest::default());
@@ -265,14 +281,23 @@ async fn listing_that_stands_still_ends() {
 
 #[tokio::test]
 async fn versions_continue_where_the_last_page_ended() {
-    const PAGE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 151\r\n\r\n<ListVersionsResult><IsTruncated>true</IsTruncated><NextKeyMarker>a b</NextKeyMarker><NextVersionIdMarker>v1</NextVersionIdMarker></ListVersionsResult>";
+    const PAGE: &str = "HTTP/1.1 200 OK\r\nContent-Length: 151\r\n\r\n<ListVersionsResult>\
+                        <IsTruncated>true</IsTruncated><NextKeyMarker>a b</NextKeyMarker>\
+                        <NextVersionIdMarker>v1</NextVersionIdMarker></ListVersionsResult>";
     let server = Server::start(|_| Act::Answer(PAGE)).await;
     let client = S3Client::new(server.config());
     let mut pages = client.version_pages("b", "a");
     assert!(pages.next().await.is_ok());
-    assert!(matches!(pages.next().await, Err(Error::Response(_))), "the second page is the first one again");
+    assert!(
+        matches!(pages.next().await, Err(Error::Response(_))),
+        "the second page is the first one again"
+    );
     let seen = server.seen();
-    assert!(seen[0].head.starts_with("get /b?encoding-type=url&prefix=a&versions= "), "{}", seen[0].head);
+    assert!(
+        seen[0].head.starts_with("get /b?encoding-type=url&prefix=a&versions= "),
+        "{}",
+        seen[0].head
+    );
     assert!(seen[1].head.contains("&key-marker=a%20b&"), "{}", seen[1].head);
     assert!(seen[1].head.contains("&version-id-marker=v1&"), "{}", seen[1].head);
 }

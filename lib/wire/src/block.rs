@@ -105,7 +105,8 @@ pub struct BlockClaim {
     pub container: ContainerId,
     /// The generation of the replica that a writer may create or write.
     pub generation: Generation,
-    /// The container's replication type. It is stored in the replica's header if a write creates the replica.
+    /// The container's replication type. It is stored in the replica's header if a write creates
+    /// the replica.
     pub replication: Replication,
     /// The first local id of the range.
     pub first: LocalId,
@@ -164,14 +165,19 @@ impl BlockToken {
     pub fn verify(&self, keys: &[TokenKey], now_ms: UnixMs) -> Result<(), TokenError> {
         let key = keys.iter().find(|key| key.id == self.key_id).ok_or(TokenError::UnknownKey)?;
         mac_of(&self.claim, key).verify_slice(&self.mac).map_err(|_| TokenError::Forged)?;
-        let too_late =
-            now_ms >= self.claim.expires_ms.saturating_add(CLOCK_SKEW_MS) || now_ms >= key.expires_ms;
+        let too_late = now_ms >= self.claim.expires_ms.saturating_add(CLOCK_SKEW_MS)
+            || now_ms >= key.expires_ms;
         if too_late { Err(TokenError::Expired) } else { Ok(()) }
     }
 
     /// Checks that the token allows `operation` on `block` with up to `length`
     /// bytes. Call [`Self::verify`] too.
-    pub fn covers(&self, operation: BlockOperation, block: BlockId, length: u64) -> Result<(), TokenError> {
+    pub fn covers(
+        &self,
+        operation: BlockOperation,
+        block: BlockId,
+        length: u64,
+    ) -> Result<(), TokenError> {
         let claim = &self.claim;
         let in_range =
             block.local.0.checked_sub(claim.first.0).is_some_and(|distance| distance < claim.count);
@@ -185,7 +191,8 @@ impl BlockToken {
 
 fn mac_of(claim: &BlockClaim, key: &TokenKey) -> Hmac<Sha256> {
     // All fields have a fixed width and order, so no two claims have the same encoding.
-    let mut mac = Hmac::<Sha256>::new_from_slice(&key.secret).expect("HMAC takes keys of any length");
+    let mut mac =
+        Hmac::<Sha256>::new_from_slice(&key.secret).expect("HMAC takes keys of any length");
     mac.update(b"ferrozone block token 1");
     let numbers = [
         match claim.operation {
@@ -238,7 +245,8 @@ mod tests {
     fn token_opens_only_what_it_names() {
         let token = BlockToken::sign(claim(), &key());
         assert_eq!(token.verify(&[key()], 999_999), Ok(()));
-        let block = |container, local| BlockId { container: ContainerId(container), local: LocalId(local) };
+        let block =
+            |container, local| BlockId { container: ContainerId(container), local: LocalId(local) };
         assert_eq!(token.covers(BlockOperation::Write, block(5, 109), 4096), Ok(()));
         for (operation, block, length) in [
             (BlockOperation::Read, block(5, 100), 1),

@@ -7,11 +7,13 @@
 //!   change CreateVolume => (),              may take effect again if it is repeated
 //! ```
 //!
-//! A caller writes `om.call(GetBucket { .. })` and gets a `BucketInfo`. Transports and servers only see enums
-//! such as [`crate::om::OmRequest`], so they need no code for each call. To add a call, write its structs,
-//! its line in the service's declaration, and the function of the service that answers it.
+//! A caller writes `om.call(GetBucket { .. })` and gets a `BucketInfo`. Transports and servers only
+//! see enums such as [`crate::om::OmRequest`], so they need no code for each call. To add a call,
+//! write its structs, its line in the service's declaration, and the function of the service that
+//! answers it.
 
-/// Declares the calls of a service. Creates an enum of requests, an enum of replies and a trait for calls.
+/// Declares the calls of a service. Creates an enum of requests, an enum of replies and a trait for
+/// calls.
 macro_rules! service_calls {
     (
         $(#[$call_doc:meta])* trait $call:ident;
@@ -32,8 +34,8 @@ macro_rules! service_calls {
                 match self { $(Self::$name(_) => stringify!($name),)+ }
             }
 
-            /// Returns whether the call may be repeated, even to another peer, if it is unknown whether it
-            /// took effect.
+            /// Returns whether the call may be repeated, even to another peer, if it is unknown
+            /// whether it took effect.
             pub const fn repeats_safely(&self) -> bool {
                 match self { $(Self::$name(_) => $crate::call::repeats_safely!($kind),)+ }
             }
@@ -81,8 +83,8 @@ macro_rules! service_calls {
     };
 }
 
-/// Whether calls of a kind can be repeated safely. A repeated `change` could undo what somebody else did in
-/// the meantime, or report that a thing exists that the first attempt created.
+/// Whether calls of a kind can be repeated safely. A repeated `change` could undo what somebody
+/// else did in the meantime, or report that a thing exists that the first attempt created.
 macro_rules! repeats_safely {
     (read) => {
         true

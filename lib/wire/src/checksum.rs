@@ -227,15 +227,16 @@ impl Checksum {
         Self { algorithm, kind: ChecksumKind::FullObject, value: ByteBuf::from(value) }
     }
 
-    /// Combines the checksums of consecutive pieces into the checksum of all their bytes. Each piece
-    /// is given by its size and checksum. Returns None if there are no pieces or if the algorithm is
-    /// not a CRC, because other checksums cannot be combined.
+    /// Combines the checksums of consecutive pieces into the checksum of all their bytes. Each
+    /// piece is given by its size and checksum. Returns None if there are no pieces or if the
+    /// algorithm is not a CRC, because other checksums cannot be combined.
     pub fn joined<'a>(
         algorithm: ChecksumAlgorithm,
         pieces: impl Iterator<Item = (u64, &'a [u8])>,
     ) -> Option<Self> {
         let crc = algorithm.crc()?;
-        let number = |bytes: &[u8]| bytes.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte));
+        let number =
+            |bytes: &[u8]| bytes.iter().fold(0, |number, byte| (number << 8) | u64::from(*byte));
         let join = |before: Option<u64>, (size, value): (u64, &[u8])| match before {
             None => Some(number(value)),
             Some(before) => Some(crc_fast::checksum_combine(crc, before, number(value), size)),
@@ -261,7 +262,8 @@ impl Etag {
         Self { md5, parts: 0 }
     }
 
-    /// Parses an ETag from a client, with or without quotes: 32 hex digits, optionally followed by `-N`.
+    /// Parses an ETag from a client, with or without quotes: 32 hex digits, optionally followed by
+    /// `-N`.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim();
         let text = text.strip_prefix('"').and_then(|inner| inner.strip_suffix('"')).unwrap_or(text);
@@ -297,7 +299,10 @@ mod tests {
             (ChecksumAlgorithm::Crc32c, "e3069283"),
             (ChecksumAlgorithm::Crc64Nvme, "ae8b14860a799888"),
             (ChecksumAlgorithm::Sha1, "f7c3bc1d808e04732adf679965ccc34ca7ae3441"),
-            (ChecksumAlgorithm::Sha256, "15e2b0d3c33891ebb0f1ef609ec419420c20e320ce94c65fbc8c3312448eb225"),
+            (
+                ChecksumAlgorithm::Sha256,
+                "15e2b0d3c33891ebb0f1ef609ec419420c20e320ce94c65fbc8c3312448eb225",
+            ),
             (
                 ChecksumAlgorithm::Sha512,
                 "d9e6762dd1c8eaf6d61b3c6192fc408d4d6d5f1176d0c29169bc24e71c3f274ad27fcd5811b313d681f7e55ec02d73d499c95455b6b5bb503acf574fba8ffe85",

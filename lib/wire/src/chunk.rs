@@ -1,11 +1,12 @@
 //! Chunks and their checksums, which protect an object's data on its way from
 //! the gateway to the disk and back.
 //!
-//! A block's data is divided into chunks of 64 KiB. The last chunk may be shorter. The gateway computes a
-//! CRC32C of each chunk. Datanodes check these CRCs, store them, and answer with the block's digest. This is
-//! a checksum of the block's id, its length and the list of CRCs, so it is the same on every replica. OM
-//! stores the digest in the key's block list. A reader checks the list of CRCs against the digest, and each
-//! chunk against its CRC. So it notices damaged data, a wrong block and swapped chunks.
+//! A block's data is divided into chunks of 64 KiB. The last chunk may be shorter. The gateway
+//! computes a CRC32C of each chunk. Datanodes check these CRCs, store them, and answer with the
+//! block's digest. This is a checksum of the block's id, its length and the list of CRCs, so it is
+//! the same on every replica. OM stores the digest in the key's block list. A reader checks the
+//! list of CRCs against the digest, and each chunk against its CRC. So it notices damaged data, a
+//! wrong block and swapped chunks.
 //!
 //! Not here: S3's object checksums (see `checksum`).
 
@@ -25,7 +26,8 @@ pub const fn chunk_count(length: u64) -> u64 {
     length.div_ceil(CHUNK_BYTES as u64)
 }
 
-/// Consecutive chunks that are sent, written or read together. Only the last chunk of a block may be short.
+/// Consecutive chunks that are sent, written or read together. Only the last chunk of a block may
+/// be short.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChunkRun {
     /// The data, at most `CHUNK_RUN_BYTES_MAX` bytes.
@@ -44,7 +46,11 @@ impl ChunkRun {
     /// Returns whether every chunk has the right CRC.
     pub fn is_intact(&self) -> bool {
         self.crcs.len() as u64 == chunk_count(self.data.len() as u64)
-            && self.data.chunks(CHUNK_BYTES).zip(&self.crcs).all(|(chunk, crc)| chunk_crc(chunk) == *crc)
+            && self
+                .data
+                .chunks(CHUNK_BYTES)
+                .zip(&self.crcs)
+                .all(|(chunk, crc)| chunk_crc(chunk) == *crc)
     }
 }
 

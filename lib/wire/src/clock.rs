@@ -1,7 +1,8 @@
 //! The only access to the wall clock and to a steady clock.
 //!
-//! Code that must be deterministic never reads a clock. It gets the time as an argument from the code around
-//! it, called the shell. Shells read the clock here, so that tests and the simulator can replace it.
+//! Code that must be deterministic never reads a clock. It gets the time as an argument from the
+//! code around it, called the shell. Shells read the clock here, so that tests and the simulator
+//! can replace it.
 //!
 //! Not here: formatting of dates (the gateway does it), timers (tokio has them).
 
@@ -41,7 +42,10 @@ pub fn now_ms() -> UnixMs {
     if let Some(now_ms) = crate::world::ask(|world| world.now_ms()) {
         return now_ms;
     }
-    SystemTime::now().duration_since(UNIX_EPOCH).map(|elapsed| elapsed.as_millis() as u64).unwrap_or(0)
+    SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map(|elapsed| elapsed.as_millis() as u64)
+        .unwrap_or(0)
 }
 
 /// Returns the nanoseconds since the first call in this process, on a clock that

@@ -1,9 +1,9 @@
-//! The secret that all processes of a cluster share. A process proves that it knows the secret by an HMAC,
-//! called a proof.
+//! The secret that all processes of a cluster share. A process proves that it knows the secret by
+//! an HMAC, called a proof.
 //!
 //! Invariants:
-//! * A proof made for one purpose is not valid for another, because it covers the purpose. It also covers the
-//!   length of each part, so different lists of parts never have the same proof.
+//! * A proof made for one purpose is not valid for another, because it covers the purpose. It also
+//!   covers the length of each part, so different lists of parts never have the same proof.
 //! * The secret never appears in logs.
 //!
 //! Not here: the headers of a call (`client::http::auth`), encryption of stored secrets (meta).
@@ -42,13 +42,15 @@ impl ClusterKey {
         self.keyed(purpose, parts).finalize().into_bytes().into()
     }
 
-    /// Returns whether `mac` is what [`Self::mac`] returns for the same arguments. Takes constant time.
+    /// Returns whether `mac` is what [`Self::mac`] returns for the same arguments. Takes constant
+    /// time.
     pub fn verify(&self, purpose: &str, parts: &[&[u8]], mac: &[u8; SECRET_BYTES]) -> bool {
         self.keyed(purpose, parts).verify_slice(mac).is_ok()
     }
 
     fn keyed(&self, purpose: &str, parts: &[&[u8]]) -> Hmac<Sha256> {
-        let mut mac = Hmac::<Sha256>::new_from_slice(&self.secret).expect("HMAC takes keys of any length");
+        let mut mac =
+            Hmac::<Sha256>::new_from_slice(&self.secret).expect("HMAC takes keys of any length");
         mac.update(self.id.0.as_bytes());
         for part in std::iter::once(&purpose.as_bytes()).chain(parts) {
             mac.update(&(part.len() as u64).to_be_bytes());

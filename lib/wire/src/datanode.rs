@@ -1,4 +1,5 @@
-//! Requests to a datanode and its answers. The data of a block is sent separately, as runs of chunks.
+//! Requests to a datanode and its answers. The data of a block is sent separately, as runs of
+//! chunks.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,8 +12,8 @@ use crate::ids::{BlockId, ContainerId, Generation, LocalId};
 pub struct WriteBlock {
     /// The block.
     pub block: BlockId,
-    /// Permission to write the block. It also has the generation and replication type for the container's
-    /// replica, which the first write creates.
+    /// Permission to write the block. It also has the generation and replication type for the
+    /// container's replica, which the first write creates.
     pub token: BlockToken,
     /// The length of the block in bytes. If `is_exact` is false, this is the maximum length.
     pub length: u64,
@@ -40,7 +41,8 @@ pub struct ReadBlock {
     pub offset: u64,
     /// The number of bytes to read, at least 1.
     pub length: u64,
-    /// The length of the whole block in bytes. The datanode and the reader both check it against the digest.
+    /// The length of the whole block in bytes. The datanode and the reader both check it against
+    /// the digest.
     pub block_length: u64,
     /// The digest of the block from the key's block list.
     pub digest: BlockDigest,
@@ -52,8 +54,8 @@ pub struct ReadBlock {
 pub struct FetchReplica {
     /// The container.
     pub container: ContainerId,
-    /// The generation of the replica. If the datanode has another one, the answer is `NotFound`. If the
-    /// replica is not sealed, it is `Refused`.
+    /// The generation of the replica. If the datanode has another one, the answer is `NotFound`. If
+    /// the replica is not sealed, it is `Refused`.
     pub generation: Generation,
     /// Permission from SCM to fetch the replica. Its operation is `CopyReplica`.
     pub token: BlockToken,
@@ -66,12 +68,13 @@ pub enum ReplicaPiece {
     Head {
         /// Its replication type.
         replication: Replication,
-        /// The last deletion transaction that the replica has made durable. It holds for the copy too.
+        /// The last deletion transaction that the replica has made durable. It holds for the copy
+        /// too.
         deletion_done: u64,
         /// The number of blocks that follow.
         block_count: u64,
-        /// The total length of these blocks in bytes. The receiver needs it to check its free space and to
-        /// report progress.
+        /// The total length of these blocks in bytes. The receiver needs it to check its free space
+        /// and to report progress.
         used_bytes: u64,
     },
     /// The start of a block.

@@ -1,9 +1,9 @@
 //! Named steps of the program at which a test can kill the process.
 //!
-//! If the environment has `FERROZONE_FAILPOINT=name` or `name:n`, the process aborts when it reaches
-//! that step for the first or the n-th time. This has the effect of a `kill -9`: no destructor runs
-//! and nothing is flushed. The crash tests try every step in [`NAMES`], so debug builds assert in
-//! [`hit`] that the step is listed.
+//! If the environment has `FERROZONE_FAILPOINT=name` or `name:n`, the process aborts when it
+//! reaches that step for the first or the n-th time. This has the effect of a `kill -9`: no
+//! destructor runs and nothing is flushed. The crash tests try every step in [`NAMES`], so debug
+//! builds assert in [`hit`] that the step is listed.
 //!
 //! Without the variable, a step costs one atomic load.
 

@@ -165,8 +165,8 @@ pub struct Space {
 /// Asks for the latest requests that a gateway answered.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListRequests {
-    /// Only requests that have each of these words in their path, operation, error, id, user, access key or address, in any
-    /// case.
+    /// Only requests that have each of these words in their path, operation, error, id, user,
+    /// access key or address, in any case.
     pub text: String,
     /// Only requests whose status begins with these digits. `4` stands for all from 400 to 499.
     pub status: String,
@@ -177,7 +177,8 @@ pub struct ListRequests {
     pub is_without_pages: bool,
 }
 
-/// A request that a gateway answered. It has no query and no header, because these can hold signatures.
+/// A request that a gateway answered. It has no query and no header, because these can hold
+/// signatures.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnsweredRequest {
     /// Its id, as the client got it.

@@ -41,7 +41,8 @@ pub struct MemberInfo {
     pub role: MemberRole,
     /// Whether it is the leader.
     pub is_leader: bool,
-    /// The last log entry that it is known to have. None if the answering replica is not the leader.
+    /// The last log entry that it is known to have. None if the answering replica is not the
+    /// leader.
     pub match_index: Option<u64>,
     /// Whether it has answered recently. None if the answering replica is not the leader.
     pub is_active: Option<bool>,
@@ -70,14 +71,15 @@ pub struct GroupInfo {
     pub state_hash: String,
     /// All members, by raft id.
     pub members: Vec<MemberInfo>,
-    /// The raft id for which it voted in its term, or 0 if it has not voted. It votes at most once per term.
+    /// The raft id for which it voted in its term, or 0 if it has not voted. It votes at most once
+    /// per term.
     #[serde(default)]
     pub vote: u64,
 }
 
 impl GroupInfo {
-    /// Returns whether the replica that answers is a member. If not, `members` is empty (it waits to be
-    /// added) or outdated (it was removed).
+    /// Returns whether the replica that answers is a member. If not, `members` is empty (it waits
+    /// to be added) or outdated (it was removed).
     pub fn is_of_a_member(&self) -> bool {
         self.members.iter().any(|info| info.member.raft_id == self.raft_id)
     }
@@ -93,8 +95,8 @@ pub enum MembershipChange {
         /// The learner.
         raft_id: u64,
     },
-    /// Removes a replica. Refused if it is the last voter. Also refused if the others have no active quorum,
-    /// unless `force` is set.
+    /// Removes a replica. Refused if it is the last voter. Also refused if the others have no
+    /// active quorum, unless `force` is set.
     Remove {
         /// The replica.
         raft_id: u64,

@@ -1,6 +1,7 @@
 //! The address of a process: a host and a port, as written in configuration files.
 //!
-//! Names are kept as names, because containers and virtual machines get a new IP address at every start.
+//! Names are kept as names, because containers and virtual machines get a new IP address at every
+//! start.
 //!
 //! Not here: resolving names (the transport does it for each connection).
 
@@ -32,7 +33,8 @@ impl HostPort {
         let is_host = match bare {
             Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
             None => {
-                let legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
+                let legal =
+                    |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
                 !host.is_empty() && host.bytes().all(legal)
             }
         };
@@ -104,9 +106,18 @@ mod tests {
         for text in ["om1:9002", "10.0.0.1:80", "[::1]:9002", "a_b.example.org:1"] {
             assert_eq!(HostPort::new(text).unwrap().to_string(), text);
         }
-        for text in
-            ["", "om1", ":9002", "om1:", "om1:70000", "om1:+80", "::1:80", "a b:80", "a/b:80", "u@h:80"]
-        {
+        for text in [
+            "",
+            "om1",
+            ":9002",
+            "om1:",
+            "om1:70000",
+            "om1:+80",
+            "::1:80",
+            "a b:80",
+            "a/b:80",
+            "u@h:80",
+        ] {
             assert!(HostPort::new(text).is_err(), "{text}");
         }
         let address: SocketAddr = "[::1]:9002".parse().unwrap();

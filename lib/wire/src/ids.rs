@@ -1,8 +1,8 @@
 //! A type for each kind of id, so that they cannot be confused.
 //!
-//! Ids are never reused. SCM assigns those of containers, pipelines and leases. OM assigns those of sessions,
-//! loans, buckets and versions. They are Raft log indexes or counters in the replicated state. Datanodes and
-//! clusters have a random UUID, drawn when they are formatted.
+//! Ids are never reused. SCM assigns those of containers, pipelines and leases. OM assigns those of
+//! sessions, loans, buckets and versions. They are Raft log indexes or counters in the replicated
+//! state. Datanodes and clusters have a random UUID, drawn when they are formatted.
 //!
 //! Not here: names that people choose (see `names`).
 
@@ -101,7 +101,9 @@ uuid_id!(
 );
 
 /// A block: a part of a key's data that is stored in one container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 pub struct BlockId {
     /// The block's container.
     pub container: ContainerId,
@@ -110,7 +112,8 @@ pub struct BlockId {
 }
 
 impl BlockId {
-    /// Returns the block's row key in the `block` table: the container and the local id, both big-endian.
+    /// Returns the block's row key in the `block` table: the container and the local id, both
+    /// big-endian.
     pub fn to_row_key(self) -> [u8; 16] {
         let mut row_key = [0; 16];
         row_key[..8].copy_from_slice(&self.container.to_be_bytes());
@@ -131,11 +134,14 @@ impl fmt::Display for BlockId {
     }
 }
 
-/// The id of a write: the session and the number of the command. The write owns its blocks and `layout` rows.
+/// The id of a write: the session and the number of the command. The write owns its blocks and
+/// `layout` rows.
 ///
 /// The write id of a multipart upload is that of the command that created it. S3
 /// clients see it as the upload id.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 pub struct WriteId {
     /// The session that sent the command.
     pub session: SessionId,
@@ -171,7 +177,8 @@ impl std::str::FromStr for WriteId {
 
     fn from_str(text: &str) -> Result<Self, NotAnId> {
         // Only what `Display` writes is accepted, so that each upload id has one spelling.
-        let plain = text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        let plain =
+            text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         if !plain {
             return Err(NotAnId);
         }
@@ -186,14 +193,16 @@ impl std::str::FromStr for WriteId {
 pub struct NotAnId;
 
 /// A version of a key. Later versions are greater.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 pub struct VersionId {
     /// The Raft index of the command that committed it.
     pub index: u64,
     /// Its position among the versions that the command committed.
     pub ordinal: u32,
-    /// The time with which its place begins, if this is not the time of its commit. They differ after a clock was set
-    /// back, because places must ascend.
+    /// The time with which its place begins, if this is not the time of its commit. They differ
+    /// after a clock was set back, because places must ascend.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub order_ms: Option<UnixMs>,
 }
@@ -209,7 +218,9 @@ impl VersionId {
 /// The place of a version among those of its key. A newer version is greater.
 ///
 /// One command can make several versions, which differ in their ordinals.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
+)]
 pub struct VersionOrder {
     /// The latest time of any command up to the commit. 48 bits are used.
     pub time_ms: UnixMs,
@@ -268,7 +279,13 @@ mod tests {
     #[test]
     fn versions_sort_by_time_index_and_ordinal() {
         let order = |time_ms, index, ordinal| VersionOrder { time_ms, index, ordinal };
-        let sorted = [order(1, 900, 7), order(2, 3, 0), order(2, 3, 1), order(2, 4, 0), order(1 << 47, 0, 0)];
+        let sorted = [
+            order(1, 900, 7),
+            order(2, 3, 0),
+            order(2, 3, 1),
+            order(2, 4, 0),
+            order(1 << 47, 0, 0),
+        ];
         assert!(sorted.is_sorted_by(|a, b| a < b && a.to_be_bytes() < b.to_be_bytes()));
         for order in sorted {
             assert_eq!(VersionOrder::from_be_bytes(order.to_be_bytes()), order);

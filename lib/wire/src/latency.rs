@@ -1,7 +1,8 @@
 //! Counts how long requests took, so that counts of several periods and nodes can be added up.
 //!
-//! A mean or a quantile cannot be added to another one. So each duration falls into one of [`BUCKETS`] ranges, two for each
-//! doubling, and only the number of requests in each range is kept. A quantile read from them is off by a fifth at most.
+//! A mean or a quantile cannot be added to another one. So each duration falls into one of
+//! [`BUCKETS`] ranges, two for each doubling, and only the number of requests in each range is
+//! kept. A quantile read from them is off by a fifth at most.
 
 use serde::{Deserialize, Serialize};
 
@@ -43,7 +44,8 @@ impl Latencies {
         self.0.iter().map(|count| u64::from(*count)).sum()
     }
 
-    /// Returns the microseconds within which this many of a hundred requests were answered. 0 if there were none.
+    /// Returns the microseconds within which this many of a hundred requests were answered. 0 if
+    /// there were none.
     pub fn percentile(&self, percent: u64) -> u64 {
         let rank = (self.requests() * percent).div_ceil(100);
         let mut before = 0;
@@ -94,7 +96,10 @@ mod tests {
             one.count(micros);
             assert_eq!((one.requests(), one.0.len() <= BUCKETS), (1, true));
             let (start, end) = (start_of(one.0.len() - 1), start_of(one.0.len()));
-            assert!(start <= micros && (micros < end || one.0.len() == BUCKETS), "{micros}: {start}..{end}");
+            assert!(
+                start <= micros && (micros < end || one.0.len() == BUCKETS),
+                "{micros}: {start}..{end}"
+            );
         }
         // A peer may send more ranges than there are.
         let mut all = Latencies::default();

@@ -1,4 +1,5 @@
-//! What all crates agree on: names, ids, limits, messages and status codes. Contains no sockets and no tokio.
+//! What all crates agree on: names, ids, limits, messages and status codes. Contains no sockets and
+//! no tokio.
 
 pub mod block;
 mod call;

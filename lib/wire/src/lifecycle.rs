@@ -1,10 +1,12 @@
-//! A bucket's lifecycle rules, and what they say about a version: which rule removes it or changes its storage class, and when.
+//! A bucket's lifecycle rules, and what they say about a version: which rule removes it or changes
+//! its storage class, and when.
 //!
-//! Gateways check and store the rules, and answer `x-amz-expiration` by them. OM's lifecycle worker acts by them. Both use
-//! the functions here, so clients hear what will happen. docs/design/0017 gives the reasons.
+//! Gateways check and store the rules, and answer `x-amz-expiration` by them. OM's lifecycle worker
+//! acts by them. Both use the functions here, so clients hear what will happen. docs/design/0017
+//! gives the reasons.
 //!
-//! As on AWS, the time of a version plus the days of a rule is rounded up to the next midnight UTC. If several rules name
-//! a version, the earliest time counts.
+//! As on AWS, the time of a version plus the days of a rule is rounded up to the next midnight UTC.
+//! If several rules name a version, the earliest time counts.
 //!
 //! Not here: the rules as XML (the gateway), acting by them (OM).
 
@@ -14,7 +16,8 @@ use crate::clock::UnixMs;
 use crate::message_pack;
 use crate::storage_class::StorageClass;
 
-/// Minimum size in bytes of what a transition moves, as on AWS. A rule with a filter for sizes replaces it.
+/// Minimum size in bytes of what a transition moves, as on AWS. A rule with a filter for sizes
+/// replaces it.
 const MOVED_BYTES_MIN: u64 = 128 << 10;
 
 /// The rules of a bucket. This is also the form in which they are stored.
@@ -22,8 +25,8 @@ const MOVED_BYTES_MIN: u64 = 128 << 10;
 pub struct Lifecycle {
     /// The rules in the order of their owner.
     pub rules: Vec<Rule>,
-    /// Whether the minimum size for a transition depends on the storage class. It is only told to clients, because only classes
-    /// that we do not have differ.
+    /// Whether the minimum size for a transition depends on the storage class. It is only told to
+    /// clients, because only classes that we do not have differ.
     #[serde(default)]
     pub minimum_size_varies: bool,
 }
@@ -43,7 +46,8 @@ pub struct Rule {
     pub noncurrent: Option<NoncurrentExpiration>,
     /// After how many days an unfinished upload is aborted.
     pub abort_upload_days: Option<u32>,
-    /// When versions get another storage class. Not encoded if empty, as in earlier versions of the program.
+    /// When versions get another storage class. Not encoded if empty, as in earlier versions of the
+    /// program.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transitions: Vec<Transition>,
 }
@@ -120,7 +124,8 @@ pub enum When {
 pub enum Age {
     /// It is the current one, and was written at this time.
     Current(UnixMs),
-    /// It has not been current since `since_ms`, and `newer` other ones are between it and the current one.
+    /// It has not been current since `since_ms`, and `newer` other ones are between it and the
+    /// current one.
     Noncurrent {
         /// Since when.
         since_ms: UnixMs,
@@ -179,7 +184,11 @@ impl Day {
     /// Returns the time this many days later. Real days are counted up to the next midnight UTC.
     pub fn later(self, from_ms: UnixMs, days: u32) -> UnixMs {
         let at_ms = from_ms.saturating_add(self.ms.saturating_mul(days.into()));
-        if self == Self::REAL { (at_ms / self.ms).saturating_add(1).saturating_mul(self.ms) } else { at_ms }
+        if self == Self::REAL {
+            (at_ms / self.ms).saturating_add(1).saturating_mul(self.ms)
+        } else {
+            at_ms
+        }
     }
 }
 
@@ -199,8 +208,8 @@ impl Lifecycle {
         message_pack::encode(self)
     }
 
-    /// Returns the rules in a stored document. None if this version of the program does not understand them. Then nothing
-    /// may be removed.
+    /// Returns the rules in a stored document. None if this version of the program does not
+    /// understand them. Then nothing may be removed.
     pub fn decode(document: &[u8]) -> Option<Self> {
         message_pack::decode(document).ok()
     }
@@ -223,8 +232,8 @@ impl Lifecycle {
         })
     }
 
-    /// Returns when a version is deleted that has not been current since `since_ms`. There are `newer` other ones between it
-    /// and the current one.
+    /// Returns when a version is deleted that has not been current since `since_ms`. There are
+    /// `newer` other ones between it and the current one.
     pub fn noncurrent_expiry(
         &self,
         version: &Subject<'_>,
@@ -245,8 +254,8 @@ impl Lifecycle {
         })
     }
 
-    /// Returns which of the storage classes that `may_get` allows a version gets next, and when. If several transitions are due
-    /// at `now_ms`, the coldest class counts.
+    /// Returns which of the storage classes that `may_get` allows a version gets next, and when. If
+    /// several transitions are due at `now_ms`, the coldest class counts.
     pub fn transition(
         &self,
         version: &Subject<'_>,
@@ -258,9 +267,10 @@ impl Lifecycle {
         let at_ms = |when: When| match (when, age) {
             (When::Days(days), Age::Current(modified_ms)) => Some(day.later(modified_ms, days)),
             (When::Date(at_ms), Age::Current(_)) => Some(at_ms),
-            (When::Noncurrent(NoncurrentExpiration { days, keep }), Age::Noncurrent { since_ms, newer }) => {
-                (newer >= keep.unwrap_or(0)).then(|| day.later(since_ms, days))
-            }
+            (
+                When::Noncurrent(NoncurrentExpiration { days, keep }),
+                Age::Noncurrent { since_ms, newer },
+            ) => (newer >= keep.unwrap_or(0)).then(|| day.later(since_ms, days)),
             _ => None,
         };
         let is_large = version.size.is_some_and(|size| size >= MOVED_BYTES_MIN);
@@ -276,7 +286,8 @@ impl Lifecycle {
         });
         all.reduce(|first, other| {
             let (first_ms, other_ms) = (first.0.at_ms.max(now_ms), other.0.at_ms.max(now_ms));
-            let is_other = other_ms < first_ms || other_ms == first_ms && first.1.can_move_to(other.1);
+            let is_other =
+                other_ms < first_ms || other_ms == first_ms && first.1.can_move_to(other.1);
             if is_other { other } else { first }
         })
     }
@@ -290,10 +301,14 @@ impl Lifecycle {
 
     /// Returns the enabled rules that are about a version, with their places.
     fn naming<'a>(&'a self, subject: &'a Subject<'_>) -> impl Iterator<Item = (usize, &'a Rule)> {
-        self.rules.iter().enumerate().filter(|(_, rule)| rule.is_enabled && rule.filter.names(subject))
+        self.rules
+            .iter()
+            .enumerate()
+            .filter(|(_, rule)| rule.is_enabled && rule.filter.names(subject))
     }
 
-    /// Returns the longest prefix of all keys that an enabled rule can be about. None if no rule is enabled.
+    /// Returns the longest prefix of all keys that an enabled rule can be about. None if no rule is
+    /// enabled.
     pub fn prefix(&self) -> Option<&str> {
         let mut prefixes = self
             .rules
@@ -339,8 +354,9 @@ mod tests {
 
     #[test]
     fn days_end_at_the_next_midnight() {
-        // "If an object was created on January 15, 2014, at 10:30 AM UTC and you specify 3 days in a transition rule, then the
-        // transition date of the object would be calculated as January 19, 2014, 00:00 UTC."
+        // "If an object was created on January 15, 2014, at 10:30 AM UTC and you specify 3 days in
+        // a transition rule, then the transition date of the object would be calculated as January
+        // 19, 2014, 00:00 UTC."
         let created_ms = JANUARY_15_MS + 10 * HOUR_MS + HOUR_MS / 2;
         assert_eq!(Day::REAL.later(created_ms, 3), JANUARY_15_MS + 4 * DAY_MS);
         assert_eq!(Day::REAL.later(JANUARY_15_MS, 1), JANUARY_15_MS + 2 * DAY_MS);
@@ -350,7 +366,8 @@ mod tests {
 
     #[test]
     fn the_earliest_rule_wins_and_the_first_of_equal_ones() {
-        // AWS's example of overlapping prefixes: "logs/" in 365 days, "logs/" in 30 ... the shorter time is taken.
+        // AWS's example of overlapping prefixes: "logs/" in 365 days, "logs/" in 30 ... the shorter
+        // time is taken.
         let days = |count: u64| JANUARY_15_MS + (count + 1) * DAY_MS;
         let rules = of([
             rule("logs/", Expiration::Days(365)),
@@ -364,7 +381,10 @@ mod tests {
         assert_eq!(expiry("log"), None);
         assert_eq!(rules.prefix(), Some("logs/"));
         let disabled = of([Rule { is_enabled: false, ..rule("", Expiration::Days(1)) }]);
-        assert_eq!((disabled.expiry(&object("a", &[]), 0, Day::REAL), disabled.prefix()), (None, None));
+        assert_eq!(
+            (disabled.expiry(&object("a", &[]), 0, Day::REAL), disabled.prefix()),
+            (None, None)
+        );
     }
 
     #[test]
@@ -382,7 +402,9 @@ mod tests {
         assert!(names("tmp/x", Some(501), Some(&both)));
         assert!(names("tmp/x", Some(501), None), "nothing is excluded by tags that are not known");
         assert!(!names("tm", Some(501), Some(&both)));
-        assert!(!names("tmp/x", Some(500), Some(&both)) && !names("tmp/x", Some(64_000), Some(&both)));
+        assert!(
+            !names("tmp/x", Some(500), Some(&both)) && !names("tmp/x", Some(64_000), Some(&both))
+        );
         assert!(!names("tmp/x", Some(501), Some(&both[..2])));
         assert!(!names("tmp/x", None, Some(&both)), "a delete marker has no size");
     }
@@ -391,7 +413,8 @@ mod tests {
     fn noncurrent_versions_are_kept_by_days_and_by_number() {
         let noncurrent = Some(NoncurrentExpiration { days: 10, keep: Some(2) });
         let rules = of([Rule { expiration: None, noncurrent, ..rule("", Expiration::Days(1)) }]);
-        let expiry = |newer| rules.noncurrent_expiry(&object("a", &[]), JANUARY_15_MS, newer, Day::REAL);
+        let expiry =
+            |newer| rules.noncurrent_expiry(&object("a", &[]), JANUARY_15_MS, newer, Day::REAL);
         assert_eq!((expiry(0), expiry(1)), (None, None));
         assert_eq!(expiry(2), Some(Due { at_ms: JANUARY_15_MS + 11 * DAY_MS, rule: 0 }));
         assert_eq!(rules.expiry(&object("a", &[]), JANUARY_15_MS, Day::REAL), None);
@@ -399,14 +422,19 @@ mod tests {
 
     #[test]
     fn lone_markers_go_at_once_or_with_their_age() {
-        let expiry = |expiration| of([rule("", expiration)]).marker_expiry("a", JANUARY_15_MS, Day::REAL);
+        let expiry =
+            |expiration| of([rule("", expiration)]).marker_expiry("a", JANUARY_15_MS, Day::REAL);
         let at = |at_ms| Some(Due { at_ms, rule: 0 });
         assert_eq!(expiry(Expiration::LoneMarkers(true)), at(JANUARY_15_MS));
         assert_eq!(expiry(Expiration::LoneMarkers(false)), None);
         assert_eq!(expiry(Expiration::Days(1)), at(JANUARY_15_MS + 2 * DAY_MS));
         let mut tagged = rule("", Expiration::Days(1));
         tagged.filter.tags = vec![("a".to_owned(), "1".to_owned())];
-        assert_eq!(of([tagged]).marker_expiry("a", 0, Day::REAL), None, "a delete marker has no tags");
+        assert_eq!(
+            of([tagged]).marker_expiry("a", 0, Day::REAL),
+            None,
+            "a delete marker has no tags"
+        );
     }
 
     #[test]
@@ -454,7 +482,8 @@ mod tests {
         let noncurrent = |newer| Age::Noncurrent { since_ms: 0, newer };
         assert!(moves(&all, MOVED_BYTES_MIN, noncurrent(1)));
         assert!(
-            !moves(&all, MOVED_BYTES_MIN, noncurrent(0)) && !moves(&all, MOVED_BYTES_MIN, Age::Current(0))
+            !moves(&all, MOVED_BYTES_MIN, noncurrent(0))
+                && !moves(&all, MOVED_BYTES_MIN, Age::Current(0))
         );
         assert!(!moves(&all, MOVED_BYTES_MIN - 1, noncurrent(1)));
         assert!(
@@ -474,8 +503,8 @@ mod tests {
             },
         ];
         let fields = "a161c3 95a34f6e65 a161 90 c0 c0 81a44461797301 c0 07";
-        let moves =
-            "92 92a9476c6163696572497281a44461797301 92aa5374616e64617264496181aa4e6f6e63757272656e749202c0";
+        let moves = "92 92a9476c6163696572497281a44461797301 \
+                     92aa5374616e64617264496181aa4e6f6e63757272656e749202c0";
         for (transitions, stored) in [
             (vec![], format!("9291 96{fields} c2")),
             (transitions.into(), format!("9291 97{fields} {moves} c2")),

@@ -23,8 +23,8 @@ pub const BUCKETS_PER_OWNER_MAX: usize = 10_000;
 pub const CHUNK_BYTES: usize = 64 << 10;
 /// The maximum size of a block in bytes, as in Ozone.
 pub const BLOCK_BYTES_MAX: u64 = 256 << 20;
-/// The size up to which a body of unknown length is buffered, in bytes. If it is longer, it is written in
-/// blocks of the following two sizes.
+/// The size up to which a body of unknown length is buffered, in bytes. If it is longer, it is
+/// written in blocks of the following two sizes.
 pub const STREAM_BUFFER_BYTES: usize = 4 << 20;
 /// The size of the first block of such a body.
 pub const STREAM_FIRST_BLOCK_BYTES: u64 = 16 << 20;
@@ -35,9 +35,11 @@ pub const CHUNK_RUN_BYTES_MAX: usize = 1 << 20;
 
 /// The maximum number of block ids in a loan. The bitmap of unused ids has as many bits.
 pub const LOAN_IDS_MAX: u16 = 256;
-/// The number of block ids in a lease. It is large enough that a container of small blocks needs few leases.
+/// The number of block ids in a lease. It is large enough that a container of small blocks needs
+/// few leases.
 pub const LEASE_IDS: u64 = 65_536;
-/// How long a gateway may use a loan, in milliseconds. The loan's block tokens are valid a little longer.
+/// How long a gateway may use a loan, in milliseconds. The loan's block tokens are valid a little
+/// longer.
 pub const LOAN_USE_MS: u64 = 25 * 60 * 1000;
 /// How long a block token is valid, in milliseconds.
 pub const BLOCK_TOKEN_LIFE_MS: u64 = 30 * 60 * 1000;
@@ -49,30 +51,32 @@ pub const CLOCK_SKEW_MS: u64 = 30 * 1000;
 /// gateway then uses the new one.
 pub const BUCKET_CURRENT: Duration = Duration::from_secs(1);
 
-/// The maximum size of a document of a bucket's configuration in bytes. S3 allows 20 KB for a policy
-/// and 64 KB for CORS rules, and 1,000 lifecycle rules may need 500 bytes each. Two such documents
-/// would fit into a Raft command.
+/// The maximum size of a document of a bucket's configuration in bytes. S3 allows 20 KB for a
+/// policy and 64 KB for CORS rules, and 1,000 lifecycle rules may need 500 bytes each. Two such
+/// documents would fit into a Raft command.
 pub const BUCKET_DOCUMENT_BYTES_MAX: usize = 500 << 10;
 /// The maximum number of documents of a bucket, twice as many as S3 has kinds of
 /// them. One command deletes them all.
 pub const BUCKET_DOCUMENTS_MAX: usize = 50;
 
-/// The maximum number of rows that an OM command writes. Larger work is divided into several commands.
+/// The maximum number of rows that an OM command writes. Larger work is divided into several
+/// commands.
 pub const COMMAND_ROWS_MAX: usize = 512;
 /// The maximum size of a Raft command in bytes. raft-rs panics if too much is ready at once.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;
-/// The maximum number of block entries in a key's own row. Longer lists are stored in `layout` rows.
+/// The maximum number of block entries in a key's own row. Longer lists are stored in `layout`
+/// rows.
 pub const ROW_BLOCKS_MAX: usize = 4;
-/// The maximum size of the part checksums that are stored with a key, in bytes. It is enough for 2,048 parts
-/// with SHA-256 or for 10,000 parts with CRC32. If there are more, only the object's own checksum is kept,
-/// because every GET reads the whole row of the key.
+/// The maximum size of the part checksums that are stored with a key, in bytes. It is enough for
+/// 2,048 parts with SHA-256 or for 10,000 parts with CRC32. If there are more, only the object's
+/// own checksum is kept, because every GET reads the whole row of the key.
 pub const PART_CHECKSUM_BYTES_MAX: usize = 64 << 10;
 /// The size from which a `layout` row is full, in bytes.
 pub const LAYOUT_ROW_BYTES: usize = 16 << 10;
 /// The maximum number of block entries in a commit. 5 GiB in blocks of 64 MiB need 80.
 pub const COMMIT_BLOCKS_MAX: usize = 128;
-/// The maximum number of block entries that a copy can share with its source, because one command writes the
-/// rows for all of them. The data of longer objects is copied.
+/// The maximum number of block entries that a copy can share with its source, because one command
+/// writes the rows for all of them. The data of longer objects is copied.
 pub const COPY_SHARED_BLOCKS_MAX: usize = 200;
 /// The maximum size of a message between nodes in bytes. Completing an upload of
 /// 10,000 parts needs about 0.6 MiB.

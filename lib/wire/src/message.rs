@@ -1,10 +1,11 @@
 //! How messages between nodes become bytes.
 //!
-//! serde's code is generic, so the compiler generates it again in each crate that calls it. For the messages
-//! that would be as much code as everything else in the crate `client`. The functions of [`Message`] are not
-//! generic, so they are compiled only once, in this crate.
+//! serde's code is generic, so the compiler generates it again in each crate that calls it. For the
+//! messages that would be as much code as everything else in the crate `client`. The functions of
+//! [`Message`] are not generic, so they are compiled only once, in this crate.
 //!
-//! Not here: the encoding itself ([`crate::message_pack`]), proofs and lengths of messages (`client::http`).
+//! Not here: the encoding itself ([`crate::message_pack`]), proofs and lengths of messages
+//! (`client::http`).
 
 use serde::{Deserialize, Serialize};
 

@@ -8,9 +8,10 @@
 //!   None, ()           nil
 //! ```
 //!
-//! Everything is encoded and decoded by these functions. They use only one type of writer and one of reader,
-//! so the compiler generates the code for each type only once. Messages between nodes have their own
-//! functions, which are not generic (see `message`), so their code is generated only in this crate.
+//! Everything is encoded and decoded by these functions. They use only one type of writer and one
+//! of reader, so the compiler generates the code for each type only once. Messages between nodes
+//! have their own functions, which are not generic (see `message`), so their code is generated only
+//! in this crate.
 //!
 //! Not here: which types are messages (`message`).
 

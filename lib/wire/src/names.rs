@@ -1,9 +1,10 @@
-//! The names that people choose for volumes, buckets and keys. They are checked here when they arrive.
+//! The names that people choose for volumes, buckets and keys. They are checked here when they
+//! arrive.
 //!
 //! Invariants:
 //! * A [`BucketName`] follows S3's rules for general purpose buckets.
-//! * A [`KeyName`] has 1 to 1,024 bytes of UTF-8. It is never used as a path, so `..`, `//` and control
-//!   characters are allowed.
+//! * A [`KeyName`] has 1 to 1,024 bytes of UTF-8. It is never used as a path, so `..`, `//` and
+//!   control characters are allowed.
 //!
 //! Not here: URL decoding (gateway).
 
@@ -40,16 +41,19 @@ pub const S3_VOLUME: &str = "s3v";
 pub struct BucketName(Arc<str>);
 
 impl BucketName {
-    /// Checks `name` against S3's rules for general purpose buckets. It has 3 to 63 characters of a-z, 0-9,
-    /// `.` and `-`, and begins and ends with a letter or digit. It does not contain `..`, `.-` or `-.`, is
-    /// not an IPv4 address, and has no reserved prefix or suffix.
+    /// Checks `name` against S3's rules for general purpose buckets. It has 3 to 63 characters of
+    /// a-z, 0-9, `.` and `-`, and begins and ends with a letter or digit. It does not contain `..`,
+    /// `.-` or `-.`, is not an IPv4 address, and has no reserved prefix or suffix.
     pub fn new(name: &str) -> Result<Self, NameError> {
         let refuse = |why| Err(NameError::Bucket(name.chars().take(80).collect(), why));
         let bytes = name.as_bytes();
         if !(3..=63).contains(&bytes.len()) {
             return refuse("it must have 3 to 63 characters");
         }
-        if !bytes.iter().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'-')) {
+        if !bytes
+            .iter()
+            .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'-'))
+        {
             return refuse("it may hold lower-case letters, digits, dots and hyphens only");
         }
         let end_is_plain = |b: Option<&u8>| b.is_some_and(|b| b.is_ascii_alphanumeric());
@@ -62,9 +66,11 @@ impl BucketName {
         if name.parse::<std::net::Ipv4Addr>().is_ok() || looks_like_ipv4(name) {
             return refuse("it must not look like an IP address");
         }
-        let reserved_prefix = ["xn--", "sthree-", "amzn-s3-demo-"].iter().any(|p| name.starts_with(p));
-        let reserved_suffix =
-            ["-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3"].iter().any(|s| name.ends_with(s));
+        let reserved_prefix =
+            ["xn--", "sthree-", "amzn-s3-demo-"].iter().any(|p| name.starts_with(p));
+        let reserved_suffix = ["-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3"]
+            .iter()
+            .any(|s| name.ends_with(s));
         if reserved_prefix || reserved_suffix {
             return refuse("it has a reserved prefix or suffix");
         }
@@ -79,7 +85,8 @@ impl BucketName {
 
 fn looks_like_ipv4(name: &str) -> bool {
     let parts: Vec<&str> = name.split('.').collect();
-    parts.len() == 4 && parts.iter().all(|part| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit()))
+    parts.len() == 4
+        && parts.iter().all(|part| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit()))
 }
 
 impl TryFrom<String> for BucketName {

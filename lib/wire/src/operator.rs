@@ -1,7 +1,7 @@
 //! Calls of operators to OM and SCM. The admin API and the command line use them.
 //!
-//! The admin API returns the answers as JSON and adds only links between them. Lists are returned in pages
-//! of at most [`PAGE_MAX`] entries.
+//! The admin API returns the answers as JSON and adds only links between them. Lists are returned
+//! in pages of at most [`PAGE_MAX`] entries.
 //!
 //! Not here: calls between services (see `om`, `scm`), calls to gateways (see `gateway`).
 
@@ -114,8 +114,8 @@ pub enum DatanodeWish {
     Forget,
 }
 
-/// Changes the operational state of a datanode. This is refused (`Invalid`) if containers would have too few
-/// replicas, unless `force` is set.
+/// Changes the operational state of a datanode. This is refused (`Invalid`) if containers would
+/// have too few replicas, unless `force` is set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDatanode {
     /// The datanode.
@@ -151,7 +151,8 @@ pub struct ReplicaInfo {
     pub datanode: DatanodeId,
     /// The datanode's name.
     pub node: String,
-    /// The disk that contains it, or an empty string if it was not reported since the leader was elected.
+    /// The disk that contains it, or an empty string if it was not reported since the leader was
+    /// elected.
     pub disk: String,
     /// Its generation.
     pub generation: Generation,
@@ -221,7 +222,8 @@ pub struct CloseContainer {
     pub container: ContainerId,
 }
 
-/// Gives containers with one replica two more, for a cluster that has grown. The copies are made later.
+/// Gives containers with one replica two more, for a cluster that has grown. The copies are made
+/// later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaiseReplication {
     /// Only containers with higher ids than this.
@@ -296,7 +298,8 @@ pub struct RepairInfo {
     /// The number of containers with all replicas in one rack although there are more racks.
     #[serde(default)]
     pub mis_placed: u64,
-    /// The number of `unhealthy` containers that cannot be repaired, because they have no healthy replica.
+    /// The number of `unhealthy` containers that cannot be repaired, because they have no healthy
+    /// replica.
     #[serde(default)]
     pub beyond_repair: u64,
 }
@@ -359,8 +362,9 @@ pub struct OmOverview {
     pub work_backlog: u64,
     /// The replication type of new keys in buckets that have none of their own.
     pub default_replication: Replication,
-    /// How long deleted blocks are kept for readers before they are handed to SCM, in milliseconds. This is
-    /// `om.delete_grace` of the replica that answers, or less while space is short. None if it is unknown.
+    /// How long deleted blocks are kept for readers before they are handed to SCM, in milliseconds.
+    /// This is `om.delete_grace` of the replica that answers, or less while space is short. None if
+    /// it is unknown.
     #[serde(default)]
     pub delete_grace_ms: Option<u64>,
     /// The total length of the first 10,000 of these blocks in bytes.
@@ -369,8 +373,8 @@ pub struct OmOverview {
     /// When the newest of these blocks was deleted.
     #[serde(default)]
     pub deletion_newest_ms: Option<UnixMs>,
-    /// Whether an object lock or a lifecycle rule waits for [`ConfirmTime`], because the leader's clock has jumped forward
-    /// or the leader was off for long.
+    /// Whether an object lock or a lifecycle rule waits for [`ConfirmTime`], because the leader's
+    /// clock has jumped forward or the leader was off for long.
     #[serde(default)]
     pub is_clock_held: bool,
     /// The addresses at which other nodes reach the gateways, up to [`PAGE_MAX`].
@@ -396,7 +400,8 @@ pub struct ClockReport {
     pub retention_ms: Option<UnixMs>,
 }
 
-/// Confirms that the clock of OM's leader is right. New objects are then dated by it, and object locks end by it.
+/// Confirms that the clock of OM's leader is right. New objects are then dated by it, and object
+/// locks end by it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfirmTime {}
 
@@ -412,7 +417,8 @@ pub struct TimeConfirmed {
 pub struct SetDefaultReplication {
     /// A bucket of volume `s3v`. None sets the default of the cluster.
     pub bucket: Option<BucketName>,
-    /// The replication type. None is allowed for a bucket only, which then uses the default of the cluster.
+    /// The replication type. None is allowed for a bucket only, which then uses the default of the
+    /// cluster.
     pub replication: Option<Replication>,
 }
 
@@ -481,7 +487,8 @@ pub struct ContainerKeys {
 
 // Damaged data and the keys that need it.
 
-/// Lists live blocks that datanodes cannot read at the moment, in ascending order. SCM answers this.
+/// Lists live blocks that datanodes cannot read at the moment, in ascending order. SCM answers
+/// this.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListUnreadableBlocks {
     /// Only blocks after this one. None begins with the first.
@@ -553,9 +560,10 @@ pub struct DamagedRow {
     pub key: Option<String>,
 }
 
-/// Deletes the versions of a key whose rows are damaged. If there are none, deletes the latest version that cannot be
-/// deleted normally, because the rows of its blocks are damaged. This is refused (`Invalid`) if nothing is damaged, and
-/// (`Locked`) if an object lock protects the version.
+/// Deletes the versions of a key whose rows are damaged. If there are none, deletes the latest
+/// version that cannot be deleted normally, because the rows of its blocks are damaged. This is
+/// refused (`Invalid`) if nothing is damaged, and (`Locked`) if an object lock protects the
+/// version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteDamagedKey {
     /// The bucket in volume `s3v`. It may be a link.
@@ -733,7 +741,8 @@ pub struct ListNamespaceBuckets {
 /// How much lifecycle rules remove and move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LifecycleCounts {
-    /// Current versions of keys. In a versioned bucket they get a delete marker, and their bytes stay.
+    /// Current versions of keys. In a versioned bucket they get a delete marker, and their bytes
+    /// stay.
     pub objects: u64,
     /// The size of these objects in bytes.
     pub object_bytes: u64,
@@ -832,9 +841,11 @@ pub struct PreviewLifecycle {
 /// A page of the answer to [`PreviewLifecycle`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LifecyclePreview {
-    /// What each rule would do, in the order of the rules. If several rules name a version, the one that acts first counts.
+    /// What each rule would do, in the order of the rules. If several rules name a version, the one
+    /// that acts first counts.
     pub rules: Vec<RulePreview>,
-    /// Whether versioning is enabled, so that expired objects get a delete marker and keep their bytes.
+    /// Whether versioning is enabled, so that expired objects get a delete marker and keep their
+    /// bytes.
     pub is_versioned: bool,
     /// How many versions and uploads this page has looked at.
     pub looked_at: u64,

@@ -1,11 +1,12 @@
-//! Deliberate bugs, which prove that the simulator finds such bugs. They exist only in builds with debug
-//! assertions (the profiles `dev` and `sim`), and only the simulator switches them on.
+//! Deliberate bugs, which prove that the simulator finds such bugs. They exist only in builds with
+//! debug assertions (the profiles `dev` and `sim`), and only the simulator switches them on.
 //!
 //! Each bug is one line of code where a real mistake could have been made. It is switched on by
 //! name for a whole simulated run. If the simulator does not find it within a given number of
 //! seeds, the simulator must be improved.
 
-/// Declares the bugs. Each becomes a function that returns whether the bug is switched on in this run.
+/// Declares the bugs. Each becomes a function that returns whether the bug is switched on in this
+/// run.
 macro_rules! bugs {
     ($($name:ident $what:literal,)+) => {
         /// The name of every planted bug, and what it makes the program do wrong.
@@ -30,7 +31,8 @@ bugs! {
     gc_without_grace "freed blocks are handed to deletion at once, under readers",
     gc_ignores_references "removing one of two sharers of a block frees it",
     degrade_by_refusal "a datanode's refusal is taken for a failure, and the replica left out",
-    commit_without_degrade "a key is committed with the acknowledgement of some replicas, nobody told",
+    commit_without_degrade "a key is committed with the acknowledgement of some replicas, nobody \
+                            told",
     degraded_stays_valid "degrade closes the container and leaves the failed replica VALID",
     snapshot_forgets_vote "installing a snapshot resets term and vote",
     dedup_off "a repeated command is applied again",

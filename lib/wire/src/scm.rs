@@ -2,15 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::block::{BlockToken, ContainerLocation, DatanodeAddress, Pipeline, Replication, TokenKey};
+use crate::block::{
+    BlockToken, ContainerLocation, DatanodeAddress, Pipeline, Replication, TokenKey,
+};
 use crate::call::service_calls;
 use crate::clock::UnixMs;
 use crate::group::{GroupInfo, MembershipChange};
 use crate::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId};
 use crate::operator::{
-    CloseContainer, ContainerDetails, DatanodeInfo, GetContainers, GetGroup, GetRepair, GetScmOverview,
-    ListContainers, ListDatanodes, ListPipelines, ListUnreadableBlocks, PipelineInfo, RaiseReplication,
-    Raised, RepairInfo, ScmOverview, SetDatanode, TransferLeadership,
+    CloseContainer, ContainerDetails, DatanodeInfo, GetContainers, GetGroup, GetRepair,
+    GetScmOverview, ListContainers, ListDatanodes, ListPipelines, ListUnreadableBlocks,
+    PipelineInfo, RaiseReplication, Raised, RepairInfo, ScmOverview, SetDatanode,
+    TransferLeadership,
 };
 
 /// The state of a container. It only moves forward in this order.
@@ -112,8 +115,8 @@ pub struct DegradeContainer {
     pub container: ContainerId,
     /// The generation that the writer used.
     pub generation: Generation,
-    /// The datanodes that acknowledged every block that the writer will commit in this container. At least
-    /// two if the container has three replicas, and one if it has one.
+    /// The datanodes that acknowledged every block that the writer will commit in this container.
+    /// At least two if the container has three replicas, and one if it has one.
     pub acknowledged: Vec<DatanodeId>,
     /// The datanodes that did not. SCM uses this to judge which datanodes work.
     pub failed: Vec<DatanodeId>,
@@ -129,8 +132,8 @@ pub enum Degraded {
     Refused,
 }
 
-/// Deletes a container that OM has declared empty. OM uses no lease of it and commits no block in it any
-/// more. A repeat has no further effect.
+/// Deletes a container that OM has declared empty. OM uses no lease of it and commits no block in
+/// it any more. A repeat has no further effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetireContainer {
     /// The container.
@@ -149,8 +152,8 @@ pub struct ListRetirable {
 /// The maximum number of live blocks in a [`CheckBlocks`]. A datanode looks up all of them at once.
 pub const CHECKED_BLOCKS_MAX: usize = 16_384;
 
-/// OM sends the live blocks of a container. The datanodes check whether they have them and report those that
-/// are missing (see [`ReplicaReport::unreadable`]).
+/// OM sends the live blocks of a container. The datanodes check whether they have them and report
+/// those that are missing (see [`ReplicaReport::unreadable`]).
 ///
 /// This finds blocks that were lost unnoticed, for example because an older
 /// backup of the metadata was restored.
@@ -168,17 +171,18 @@ pub struct CheckBlocks {
 }
 
 impl CheckBlocks {
-    /// Returns the ids of the live blocks in ascending order, but not more than [`CHECKED_BLOCKS_MAX`].
+    /// Returns the ids of the live blocks in ascending order, but not more than
+    /// [`CHECKED_BLOCKS_MAX`].
     pub fn live_ids(&self) -> impl Iterator<Item = LocalId> + '_ {
-        let ids = self
-            .live
-            .iter()
-            .flat_map(|(first, count)| (first.0..first.0.saturating_add(u64::from(*count))).map(LocalId));
+        let ids = self.live.iter().flat_map(|(first, count)| {
+            (first.0..first.0.saturating_add(u64::from(*count))).map(LocalId)
+        });
         ids.take(CHECKED_BLOCKS_MAX)
     }
 }
 
-/// SCM asks OM for live blocks of a container, which datanodes must read back before a replica is given up.
+/// SCM asks OM for live blocks of a container, which datanodes must read back before a replica is
+/// given up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WantedBlockList {
     /// The container.
@@ -209,7 +213,8 @@ pub struct BlocksReadBack {
     pub generation: Generation,
     /// The ticket of the command.
     pub ticket: u64,
-    /// All listed blocks that are missing or damaged. Every byte of the others was read from the disk and is right.
+    /// All listed blocks that are missing or damaged. Every byte of the others was read from the
+    /// disk and is right.
     pub unreadable: Vec<LocalId>,
 }
 
@@ -267,8 +272,8 @@ pub struct RegisterDatanode {
     /// Its rack. The replicas of a container are placed in different racks if there are several.
     #[serde(default)]
     pub rack: String,
-    /// The time of its clock, or 0 if unknown. SCM refuses a datanode whose clock is far off, because it
-    /// would accept block tokens too long or not long enough.
+    /// The time of its clock, or 0 if unknown. SCM refuses a datanode whose clock is far off,
+    /// because it would accept block tokens too long or not long enough.
     #[serde(default)]
     pub now_ms: UnixMs,
     /// The number of this report since the datanode's start, or 0 if unknown. SCM ignores reports
@@ -292,7 +297,8 @@ pub struct Registered {
     pub newest_container: ContainerId,
 }
 
-/// A datanode's regular report. It contains what has changed since the last report that SCM answered.
+/// A datanode's regular report. It contains what has changed since the last report that SCM
+/// answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// The datanode's id.
@@ -368,8 +374,8 @@ pub struct ReplicaReport {
     /// The disk that contains it, as in [`DiskReport::path`].
     #[serde(default)]
     pub disk: String,
-    /// The blocks that cannot be read from this replica, because they are damaged or missing. Only the first
-    /// [`UNREADABLE_BLOCKS_MAX`], in ascending order.
+    /// The blocks that cannot be read from this replica, because they are damaged or missing. Only
+    /// the first [`UNREADABLE_BLOCKS_MAX`], in ascending order.
     #[serde(default)]
     pub unreadable: Vec<LocalId>,
 }
@@ -385,8 +391,9 @@ pub enum ReplicaCondition {
     Whole,
     /// It is being copied. It cannot be read, and a restart deletes it.
     Copying {
-        /// The number of bytes received, plus the number of these bytes that were read back to verify them.
-        /// So it can reach twice the replica's size. It grows as long as the copy makes progress.
+        /// The number of bytes received, plus the number of these bytes that were read back to
+        /// verify them. So it can reach twice the replica's size. It grows as long as the copy
+        /// makes progress.
         received_bytes: u64,
     },
     /// It is copied, durable, and verified by reading it back from the disk. SCM may make it VALID.
@@ -400,7 +407,8 @@ pub enum ReplicaCondition {
     Lost,
 }
 
-/// A command from SCM to a datanode. A datanode refuses commands for other generations and of earlier terms.
+/// A command from SCM to a datanode. A datanode refuses commands for other generations and of
+/// earlier terms.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatanodeCommand {
     /// The container.
@@ -424,17 +432,18 @@ pub enum DatanodeAction {
         transaction: u64,
         /// The blocks to delete.
         blocks: Vec<LocalId>,
-        /// Every replica has reported the transactions up to this number as done, and SCM has forgotten them.
-        /// A datanode that had to rebuild its index has lost its own number and continues from this one.
+        /// Every replica has reported the transactions up to this number as done, and SCM has
+        /// forgotten them. A datanode that had to rebuild its index has lost its own number and
+        /// continues from this one.
         #[serde(default)]
         purged: u64,
     },
-    /// Delete the replica, which SCM has logged as DELETING. A replica with a lower generation than the
-    /// command's is deleted too, but one with a higher generation is kept.
+    /// Delete the replica, which SCM has logged as DELETING. A replica with a lower generation than
+    /// the command's is deleted too, but one with a higher generation is kept.
     DeleteReplica,
     /// Copy a whole sealed replica from `source`. The copy gets the generation
-    /// [`DatanodeCommand::generation`]. SCM has logged it as COPYING. A repeat has no effect while the
-    /// copy is in progress or complete.
+    /// [`DatanodeCommand::generation`]. SCM has logged it as COPYING. A repeat has no effect while
+    /// the copy is in progress or complete.
     CopyReplica {
         /// The datanode that has the replica.
         source: DatanodeAddress,

@@ -1,13 +1,14 @@
 //! Where the bytes of an encrypted object are stored.
 //!
-//! Each part of the object is divided into segments of [`PLAIN_BYTES`], and each segment is stored as one chunk. An object
-//! that was not uploaded in parts is one part.
+//! Each part of the object is divided into segments of [`PLAIN_BYTES`], and each segment is stored
+//! as one chunk. An object that was not uploaded in parts is one part.
 //!
 //! ```text
 //!   chunk of at most 64 KiB = nonce (12 bytes) | encrypted bytes | tag (16 bytes)
 //! ```
 //!
-//! So every range of the object can be read without the rest, and nothing but the sizes of the parts is needed to find it.
+//! So every range of the object can be read without the rest, and nothing but the sizes of the
+//! parts is needed to find it.
 //!
 //! Not here: encryption (gateway).
 
@@ -52,12 +53,13 @@ pub struct Segments {
 }
 
 impl Segments {
-    /// Returns the segments from the one on that has the byte `from` of the object. `parts` is empty if the object was not
-    /// uploaded in parts.
+    /// Returns the segments from the one on that has the byte `from` of the object. `parts` is
+    /// empty if the object was not uploaded in parts.
     pub fn new(size: u64, parts: &[PartRun], from: u64) -> Self {
         let whole = [PartRun { count: 1, size }];
         let parts = if parts.is_empty() { &whole } else { parts };
-        let mut segments = Self { parts: parts.iter().copied().collect(), index: 0, plain: 0, stored: 0 };
+        let mut segments =
+            Self { parts: parts.iter().copied().collect(), index: 0, plain: 0, stored: 0 };
         while let Some(run) = segments.parts.front_mut() {
             let before = (from - segments.plain).checked_div(run.size).unwrap_or(u64::MAX);
             let before = before.min(run.count.into());
@@ -76,7 +78,8 @@ impl Segments {
         segments
     }
 
-    /// Returns where the next segment begins in the object's blocks, or would begin if there were one.
+    /// Returns where the next segment begins in the object's blocks, or would begin if there were
+    /// one.
     pub fn stored_start(&self) -> u64 {
         self.stored
     }

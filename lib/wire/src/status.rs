@@ -1,8 +1,8 @@
 //! Errors of calls, grouped by what the caller should do.
 //!
-//! A *rejection* (`om::Rejection`) is an answer: the request cannot be carried out in the current state, and
-//! repeating it does not help. A [`Failure`] means that there is no answer. Its status tells whether to
-//! retry, to ask another peer or to give up. Its message is for people to read.
+//! A *rejection* (`om::Rejection`) is an answer: the request cannot be carried out in the current
+//! state, and repeating it does not help. A [`Failure`] means that there is no answer. Its status
+//! tells whether to retry, to ask another peer or to give up. Its message is for people to read.
 
 use std::fmt;
 
@@ -13,7 +13,8 @@ use crate::host::HostPort;
 /// What to do about a call that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Status {
-    /// The peer is overloaded, starting or unreachable. The call had no effect. Try again after a moment.
+    /// The peer is overloaded, starting or unreachable. The call had no effect. Try again after a
+    /// moment.
     Retry,
     /// Another peer is the leader. The call had no effect.
     NotLeader,
@@ -25,17 +26,18 @@ pub enum Status {
     Invalid,
     /// The caller's proof (cluster key, block token) is missing, wrong or expired.
     Denied,
-    /// The container or block is not on this datanode. Ask another one, or ask again where the container is.
+    /// The container or block is not on this datanode. Ask another one, or ask again where the
+    /// container is.
     NotFound,
-    /// The container does not take this write, because it is closing, full or of another generation. Use
-    /// another block.
+    /// The container does not take this write, because it is closing, full or of another
+    /// generation. Use another block.
     Refused,
     /// The stored data is damaged. Another replica may be intact.
     Corrupt,
     /// An unexpected error of the peer: a bug or a broken disk.
     Internal,
-    /// The peer cannot serve at the moment, for example because it has just started. Ask another one, but do
-    /// not treat this one as failed, because its data is intact.
+    /// The peer cannot serve at the moment, for example because it has just started. Ask another
+    /// one, but do not treat this one as failed, because its data is intact.
     NotReady,
     /// The caller sent its own data too slowly. The call had no effect.
     TooSlow,
@@ -59,7 +61,8 @@ impl Failure {
         Self { status, message: message.into(), leader: None }
     }
 
-    /// Creates the failure of a peer that is not the leader. `leader` is the leader's address, if known.
+    /// Creates the failure of a peer that is not the leader. `leader` is the leader's address, if
+    /// known.
     pub fn not_leader(leader: Option<HostPort>) -> Self {
         let message = match &leader {
             Some(leader) => format!("another peer leads: {leader}"),

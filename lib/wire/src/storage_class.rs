@@ -48,11 +48,14 @@ impl StorageClass {
         Self::ALL.into_iter().find(|class| class.name() == name)
     }
 
-    /// Whether a lifecycle rule can move objects from this class to another. AWS allows only these ways, all to colder classes.
+    /// Whether a lifecycle rule can move objects from this class to another. AWS allows only these
+    /// ways, all to colder classes.
     pub const fn can_move_to(self, other: Self) -> bool {
         match self {
             Self::Standard => !matches!(other, Self::Standard | Self::ReducedRedundancy),
-            Self::StandardIa => matches!(other, Self::IntelligentTiering | Self::OnezoneIa | Self::GlacierIr),
+            Self::StandardIa => {
+                matches!(other, Self::IntelligentTiering | Self::OnezoneIa | Self::GlacierIr)
+            }
             Self::IntelligentTiering => matches!(other, Self::OnezoneIa | Self::GlacierIr),
             Self::ReducedRedundancy | Self::OnezoneIa | Self::GlacierIr => false,
         }

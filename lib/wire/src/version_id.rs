@@ -1,9 +1,9 @@
 //! Version ids as S3 clients see them.
 //!
-//! An id is the place of the version among those of its key ([`VersionOrder`]) and 16 zero bits, encrypted as one
-//! block of AES-128. So OM finds a version by its id without an index, and a client learns nothing from an id. A text
-//! that decrypts to other bits was never an id: it is refused as invalid, while the id of a deleted version is not
-//! found.
+//! An id is the place of the version among those of its key ([`VersionOrder`]) and 16 zero bits,
+//! encrypted as one block of AES-128. So OM finds a version by its id without an index, and a
+//! client learns nothing from an id. A text that decrypts to other bits was never an id: it is
+//! refused as invalid, while the id of a deleted version is not found.
 //!
 //! Not here: `null`, the id of versions that were written while versioning was not enabled.
 
@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::VersionOrder;
 
-/// The key of all version ids of a cluster. It is drawn when the first bucket is versioned and never changes, since
-/// clients keep ids forever.
+/// The key of all version ids of a cluster. It is drawn when the first bucket is versioned and
+/// never changes, since clients keep ids forever.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct VersionIdKey(#[serde(with = "serde_bytes")] [u8; 16]);
@@ -74,9 +74,15 @@ mod tests {
         let id = key.encode(order);
         assert_eq!(id.len(), 32);
         assert_eq!(key.decode(&id), Some(order));
-        assert_ne!(key.encode(VersionOrder { ordinal: 4, ..order })[..16], id[..16], "ids are opaque");
+        assert_ne!(
+            key.encode(VersionOrder { ordinal: 4, ..order })[..16],
+            id[..16],
+            "ids are opaque"
+        );
         let other = VersionIdKey::from_bytes([8; 16]);
-        for text in ["", "null", &id[1..], &id.to_uppercase(), &other.encode(order), &"0".repeat(32)] {
+        for text in
+            ["", "null", &id[1..], &id.to_uppercase(), &other.encode(order), &"0".repeat(32)]
+        {
             assert_eq!(key.decode(text), None, "{text}");
         }
     }

@@ -1,7 +1,8 @@
 //! Lets the simulator control time and randomness.
 //!
-//! In production no [`World`] is installed, and `clock` and `random` use the operating system. The simulator
-//! runs all nodes in one thread and installs a world there, so that runs with the same seed are identical.
+//! In production no [`World`] is installed, and `clock` and `random` use the operating system. The
+//! simulator runs all nodes in one thread and installs a world there, so that runs with the same
+//! seed are identical.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

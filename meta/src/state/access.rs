@@ -1,8 +1,8 @@
 //! Users and access keys. Secrets are encrypted under the cluster key.
 //!
-//! `access_version` counts all changes, and each row has the count of its own last change. Gateways cache
-//! access keys together with the count at which they read them, and every call contains both. So [`check`]
-//! refuses only callers whose access key or user has changed since.
+//! `access_version` counts all changes, and each row has the count of its own last change. Gateways
+//! cache access keys together with the count at which they read them, and every call contains both.
+//! So [`check`] refuses only callers whose access key or user has changed since.
 //!
 //! Not here: sealing (see `seal`), permission (gateways decide it).
 
@@ -13,7 +13,8 @@ use wire::om::{KeyOrigin, Rejection, UserInfo, UserName};
 
 use crate::command::PutUser;
 use crate::schema::{
-    ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, META, META_ACCESS_VERSION, UserRow, access_row_key, decode,
+    ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, META, META_ACCESS_VERSION, UserRow,
+    access_row_key, decode,
 };
 use crate::state::{Current, Reply, RowsExt, Stop, Txn, end_of};
 
@@ -29,8 +30,8 @@ pub(crate) fn check(
     access_version: u64,
 ) -> Result<(), Stop> {
     let is_unchanged = match access_key {
-        // An anonymous request, or a command of an older version, which named no key. Any change makes the
-        // latter stale.
+        // An anonymous request, or a command of an older version, which named no key. Any change
+        // makes the latter stale.
         "" => access_version == 0 || access_version == current.access_version,
         // Most calls. Nothing has changed at all, so no row is read.
         _ if access_version == current.access_version => true,
@@ -51,20 +52,24 @@ pub(crate) fn check(
 
 /// Returns an access key and its user.
 pub(crate) fn get(rows: &impl Rows, access_key: &str) -> Result<(AccessKeyRow, UserRow), Stop> {
-    let key: AccessKeyRow =
-        rows.row(ACCESS, &access_row_key(ACCESS_KEY, access_key))?.ok_or(Rejection::NoSuchAccessKey)?;
+    let key: AccessKeyRow = rows
+        .row(ACCESS, &access_row_key(ACCESS_KEY, access_key))?
+        .ok_or(Rejection::NoSuchAccessKey)?;
     let user = rows.row(ACCESS, &access_row_key(ACCESS_USER, &key.user.0))?;
     Ok((key, user.ok_or(Rejection::NoSuchAccessKey)?))
 }
 
 /// Finds users, each by id, e-mail address or display name.
-pub(crate) fn find_users(rows: &impl Rows, names: &[UserName]) -> Result<Vec<Option<UserInfo>>, StoreError> {
+pub(crate) fn find_users(
+    rows: &impl Rows,
+    names: &[UserName],
+) -> Result<Vec<Option<UserInfo>>, StoreError> {
     let mut found = Vec::with_capacity(names.len());
     for name in names {
         found.push(match name {
-            UserName::Id(id) => {
-                rows.row::<UserRow>(ACCESS, &access_row_key(ACCESS_USER, &id.0))?.map(UserRow::into_info)
-            }
+            UserName::Id(id) => rows
+                .row::<UserRow>(ACCESS, &access_row_key(ACCESS_USER, &id.0))?
+                .map(UserRow::into_info),
             UserName::Email(_) | UserName::DisplayName(_) => None,
         });
     }
@@ -74,36 +79,34 @@ pub(crate) fn find_users(rows: &impl Rows, names: &[UserName]) -> Result<Vec<Opt
     let prefix = access_row_key(ACCESS_USER, "");
     let mut namesakes = vec![0; names.len()];
     let mut fault = None;
-    rows.scan(ACCESS, &prefix, Some(&end_of(&prefix)), &mut |row_key, value| match decode::<UserRow>(
-        ACCESS, row_key, value,
-    )
-    .map(UserRow::into_info)
-    {
-        Ok(user) => {
-            for ((name, found), namesakes) in names.iter().zip(&mut found).zip(&mut namesakes) {
-                match name {
-                    UserName::Email(email) if user.email.as_ref() == Some(email) => {
-                        *found = Some(user.clone());
+    rows.scan(ACCESS, &prefix, Some(&end_of(&prefix)), &mut |row_key, value| {
+        match decode::<UserRow>(ACCESS, row_key, value).map(UserRow::into_info) {
+            Ok(user) => {
+                for ((name, found), namesakes) in names.iter().zip(&mut found).zip(&mut namesakes) {
+                    match name {
+                        UserName::Email(email) if user.email.as_ref() == Some(email) => {
+                            *found = Some(user.clone());
+                        }
+                        UserName::DisplayName(name) if user.display_name == *name => {
+                            *namesakes += 1;
+                            *found = (*namesakes == 1).then(|| user.clone());
+                        }
+                        _ => {}
                     }
-                    UserName::DisplayName(name) if user.display_name == *name => {
-                        *namesakes += 1;
-                        *found = (*namesakes == 1).then(|| user.clone());
-                    }
-                    _ => {}
                 }
+                ControlFlow::Continue(())
             }
-            ControlFlow::Continue(())
-        }
-        Err(error) => {
-            fault = Some(error);
-            ControlFlow::Break(())
+            Err(error) => {
+                fault = Some(error);
+                ControlFlow::Break(())
+            }
         }
     })?;
     fault.map_or(Ok(found), Err)
 }
 
-/// Returns the row keys of the configuration's access keys that are not in `access_keys`, but not more than
-/// one command may drop.
+/// Returns the row keys of the configuration's access keys that are not in `access_keys`, but not
+/// more than one command may drop.
 pub(crate) fn others(rows: &impl Rows, access_keys: &[String]) -> Result<Vec<Vec<u8>>, StoreError> {
     let prefix = access_row_key(ACCESS_KEY, "");
     let mut others = Vec::new();
@@ -123,8 +126,8 @@ pub(crate) fn others(rows: &impl Rows, access_keys: &[String]) -> Result<Vec<Vec
     fault.map_or(Ok(others), Err)
 }
 
-/// Creates or replaces a user and its key. Other keys of the user become stale only if the user itself
-/// changes.
+/// Creates or replaces a user and its key. Other keys of the user become stale only if the user
+/// itself changes.
 pub(crate) fn put_user(txn: &mut Txn<'_, '_>, command: PutUser) -> Result<Reply, StoreError> {
     let access_version = raise_version(txn)?;
     let user_key = access_row_key(ACCESS_USER, &command.user.id.0);

@@ -1,5 +1,5 @@
-//! The `block` table records which blocks are in use. Commands update it in the transaction that commits or
-//! retires a version.
+//! The `block` table records which blocks are in use. Commands update it in the transaction that
+//! commits or retires a version.
 //!
 //! ```text
 //!   on loan --commit--> owned(1) --copy--> owned(n) --retire--> owned(n-1) ... --retire--> freed --> deleted queue
@@ -9,8 +9,8 @@
 //! Invariants:
 //! * `freed` is final: a freed block is never owned or lent again.
 //! * `references` of an owned block is one more than its rows in `block_ref`.
-//! * Every owner's row names its bucket and key, so that one range of this table shows which keys a lost
-//!   container affects.
+//! * Every owner's row names its bucket and key, so that one range of this table shows which keys a
+//!   lost container affects.
 //!
 //! Not here: when a freed block leaves OM (see `deletion`).
 
@@ -20,8 +20,8 @@ use wire::ids::{BlockId, BucketId, WriteId};
 use wire::names::KeyName;
 
 use crate::schema::{
-    BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, DELETED, DeletedRow, block_ref_row_key, encode,
-    ordinal_row_key,
+    BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, DELETED, DeletedRow, block_ref_row_key,
+    encode, ordinal_row_key,
 };
 use crate::state::{Bucket, RowsExt, Txn, end_of};
 
@@ -66,11 +66,17 @@ pub(crate) fn share(
     key: &KeyName,
 ) -> Result<bool, StoreError> {
     let row_key = block.to_row_key();
-    let Some(row) = txn.row::<BlockRow>(BLOCK, &row_key)?.filter(|row| row.state == BlockState::Owned) else {
+    let Some(row) =
+        txn.row::<BlockRow>(BLOCK, &row_key)?.filter(|row| row.state == BlockState::Owned)
+    else {
         return Ok(false);
     };
     txn.put(BLOCK, &row_key, &BlockRow { references: row.references + 1, ..row })?;
-    txn.put(BLOCK_REF, &block_ref_row_key(block, owner), &BlockRefRow { bucket, key: key.clone() })?;
+    txn.put(
+        BLOCK_REF,
+        &block_ref_row_key(block, owner),
+        &BlockRefRow { bucket, key: key.clone() },
+    )?;
     Ok(true)
 }
 
@@ -83,12 +89,17 @@ pub(crate) fn drop_reference(
     let row_key = block.to_row_key();
     let row = txn.row::<BlockRow>(BLOCK, &row_key)?.filter(|row| row.state == BlockState::Owned);
     let Some(row) = row else {
-        // Only damage or a bug leads here. Continuing keeps the replica running and frees nothing twice.
+        // Only damage or a bug leads here. Continuing keeps the replica running and frees nothing
+        // twice.
         tracing::error!(%block, "a version names a block that is not owned");
         return Ok(());
     };
     if row.references == 1 || wire::planted::gc_ignores_references() {
-        txn.put(BLOCK, &row_key, &BlockRow { state: BlockState::Freed, references: 0, key: None, ..row })?;
+        txn.put(
+            BLOCK,
+            &row_key,
+            &BlockRow { state: BlockState::Freed, references: 0, key: None, ..row },
+        )?;
         return queue_freed(txn, block);
     }
     let references = row.references - 1;

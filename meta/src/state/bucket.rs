@@ -1,11 +1,12 @@
 //! Buckets of all volumes, and links to them.
 //!
-//! S3 sees the buckets of volume `s3v`. A *link* is a row that names another bucket. A call with the link's
-//! name acts on the bucket that the link leads to: on its keys, quota, usage and configuration. Only a
-//! deletion acts on the link itself.
+//! S3 sees the buckets of volume `s3v`. A *link* is a row that names another bucket. A call with
+//! the link's name acts on the bucket that the link leads to: on its keys, quota, usage and
+//! configuration. Only a deletion acts on the link itself.
 //!
-//! Every call about a bucket contains the versions of the configuration and access key that its caller used.
-//! [`check`] refuses outdated ones, so that permission is never decided from old configuration.
+//! Every call about a bucket contains the versions of the configuration and access key that its
+//! caller used. [`check`] refuses outdated ones, so that permission is never decided from old
+//! configuration.
 //!
 //! Invariants:
 //! * A deleted bucket has no keys. Its uploads are queued for deletion or gone.
@@ -20,19 +21,20 @@ use wire::ids::BucketId;
 use wire::limits::BUCKETS_PER_OWNER_MAX;
 use wire::names::{BucketName, S3_VOLUME, VolumeName};
 use wire::om::{
-    BucketInfo, BucketPage, BucketRef, BucketSettings, CreateBucket, DeleteBucket, GetBucket, ListBuckets,
-    NewBucketOptions, ObjectLock, Rejection, SetBucketVersioning, SetObjectLock, UserId, Versioning,
+    BucketInfo, BucketPage, BucketRef, BucketSettings, CreateBucket, DeleteBucket, GetBucket,
+    ListBuckets, NewBucketOptions, ObjectLock, Rejection, SetBucketVersioning, SetObjectLock,
+    UserId, Versioning,
 };
 use wire::operator::{Quota, SetDefaultReplication};
 use wire::version_id::VersionIdKey;
 
 use crate::schema::{
-    BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_VERSION_ID_KEY, OWNER, UPLOAD,
-    VERSION, Work, bucket_of_row_key, bucket_row_key, corrupt, owner_row_key,
+    BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_VERSION_ID_KEY,
+    OWNER, UPLOAD, VERSION, Work, bucket_of_row_key, bucket_row_key, corrupt, owner_row_key,
 };
 use crate::state::{
-    Bucket, Current, Reply, RowsExt, Stop, Txn, access, after, bucket_config, end_of, upload_usage, volume,
-    work,
+    Bucket, Current, Reply, RowsExt, Stop, Txn, access, after, bucket_config, end_of, upload_usage,
+    volume, work,
 };
 
 /// Maximum number of links that are followed one after the other.
@@ -64,7 +66,10 @@ pub(crate) fn resolve(
         match row.source {
             None => {
                 let BucketSettings { versioning, lock, .. } = row.settings;
-                return Ok((Bucket { id: row.id, volume, name, quota: row.quota, versioning, lock }, row));
+                return Ok((
+                    Bucket { id: row.id, volume, name, quota: row.quota, versioning, lock },
+                    row,
+                ));
             }
             Some(source) => (volume, name) = source,
         }
@@ -81,7 +86,8 @@ pub(crate) fn by_id(rows: &impl Rows, id: BucketId) -> Result<Option<Bucket>, St
     Ok(Some(resolve(rows, volume, name)?.0))
 }
 
-/// Refuses a link at (volume, name) to `source` that would lead to itself, or through too many others.
+/// Refuses a link at (volume, name) to `source` that would lead to itself, or through too many
+/// others.
 pub(crate) fn check_link(
     rows: &impl Rows,
     volume: &VolumeName,
@@ -98,11 +104,16 @@ pub(crate) fn check_link(
             None => return Ok(()),
         }
     }
-    Err(Rejection::Invalid(format!("the link would lead through more than {LINKS_MAX} others")).into())
+    Err(Rejection::Invalid(format!("the link would lead through more than {LINKS_MAX} others"))
+        .into())
 }
 
 /// Returns the bucket, if what the caller knows about it and its user is current.
-pub(crate) fn check(rows: &impl Rows, current: Current, bucket: &BucketRef) -> Result<Bucket, Stop> {
+pub(crate) fn check(
+    rows: &impl Rows,
+    current: Current,
+    bucket: &BucketRef,
+) -> Result<Bucket, Stop> {
     check_row(rows, current, bucket).map(|(bucket, _)| bucket)
 }
 
@@ -116,13 +127,20 @@ pub(crate) fn check_row(
     let (found, row) = resolve(rows, s3_volume(), bucket.name.clone())?;
     let config_version = row.config_version + current.defaults.version;
     if row.id != bucket.id || config_version != bucket.config_version {
-        return Err(Rejection::StaleBucket(Box::new(row.info(bucket.name.clone(), current.defaults))).into());
+        return Err(Rejection::StaleBucket(Box::new(
+            row.info(bucket.name.clone(), current.defaults),
+        ))
+        .into());
     }
     Ok((found, row))
 }
 
 /// Returns a bucket of volume `s3v` by its name.
-pub(crate) fn get(rows: &impl Rows, current: Current, request: &GetBucket) -> Result<BucketInfo, Stop> {
+pub(crate) fn get(
+    rows: &impl Rows,
+    current: Current,
+    request: &GetBucket,
+) -> Result<BucketInfo, Stop> {
     let GetBucket { name, authority } = request;
     access::check(rows, current, &authority.access_key, authority.access_version)?;
     let (found, row) = resolve(rows, s3_volume(), name.clone())?;
@@ -131,14 +149,20 @@ pub(crate) fn get(rows: &impl Rows, current: Current, request: &GetBucket) -> Re
 }
 
 pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateBucket) -> Result<Reply, Stop> {
-    access::check(txn, txn.current, &command.authority.access_key, command.authority.access_version)?;
+    access::check(
+        txn,
+        txn.current,
+        &command.authority.access_key,
+        command.authority.access_version,
+    )?;
     if let Some(row) = row(txn, &s3_volume(), &command.name)? {
         return Err(Rejection::BucketExists { owner: row.owner.id }.into());
     }
     let mut settings = BucketSettings::default();
     let NewBucketOptions { lock, documents } = command.options;
     if let Some(id_key) = lock {
-        settings.versioning = Some(Versioning { is_enabled: true, id_key: version_id_key(txn, id_key)? });
+        settings.versioning =
+            Some(Versioning { is_enabled: true, id_key: version_id_key(txn, id_key)? });
         settings.lock = Some(ObjectLock::default());
     }
     for (kind, document) in documents {
@@ -169,7 +193,10 @@ fn version_id_key(txn: &mut Txn<'_, '_>, drawn: VersionIdKey) -> Result<VersionI
 }
 
 /// Applies `SetBucketVersioning`. A bucket with an object lock stays versioned.
-pub(crate) fn set_versioning(txn: &mut Txn<'_, '_>, command: &SetBucketVersioning) -> Result<Reply, Stop> {
+pub(crate) fn set_versioning(
+    txn: &mut Txn<'_, '_>,
+    command: &SetBucketVersioning,
+) -> Result<Reply, Stop> {
     let (bucket, mut row) = check_row(txn, txn.current, &command.bucket)?;
     let SetBucketVersioning { is_enabled, id_key, .. } = *command;
     if !is_enabled && bucket.lock.is_some() {
@@ -227,15 +254,16 @@ pub(crate) fn add(
     Ok(txn.put(BUCKET, &row_key, row)?)
 }
 
-/// Applies `DeleteBucket`. If the name is that of a link, only the link is deleted. A bucket must have no
-/// keys.
+/// Applies `DeleteBucket`. If the name is that of a link, only the link is deleted. A bucket must
+/// have no keys.
 pub(crate) fn delete(txn: &mut Txn<'_, '_>, command: &DeleteBucket) -> Result<Reply, Stop> {
     check(txn, txn.current, &command.bucket)?;
     let row = row(txn, &s3_volume(), &command.bucket.name)?.ok_or(Rejection::NoSuchBucket)?;
     remove(txn, &s3_volume(), &command.bucket.name, &row)
 }
 
-/// Deletes a link, or a bucket without keys and its documents. Unfinished uploads are queued for deletion.
+/// Deletes a link, or a bucket without keys and its documents. Unfinished uploads are queued for
+/// deletion.
 pub(crate) fn remove(
     txn: &mut Txn<'_, '_>,
     volume: &VolumeName,
@@ -265,9 +293,12 @@ pub(crate) fn remove(
     Ok(Reply::Done)
 }
 
-/// Applies `SetDefaultReplication` to one bucket or to the cluster. A change raises the configuration version
-/// of that bucket, or of all buckets.
-pub(crate) fn set_replication(txn: &mut Txn<'_, '_>, command: SetDefaultReplication) -> Result<Reply, Stop> {
+/// Applies `SetDefaultReplication` to one bucket or to the cluster. A change raises the
+/// configuration version of that bucket, or of all buckets.
+pub(crate) fn set_replication(
+    txn: &mut Txn<'_, '_>,
+    command: SetDefaultReplication,
+) -> Result<Reply, Stop> {
     let Some(name) = command.bucket else {
         let Some(replication) = command.replication else {
             let message = "the cluster's default replication cannot be left open";
@@ -284,10 +315,14 @@ pub(crate) fn set_replication(txn: &mut Txn<'_, '_>, command: SetDefaultReplicat
     Ok(Reply::Done)
 }
 
-fn set_defaults(txn: &mut Txn<'_, '_>, replication: wire::block::Replication) -> Result<(), StoreError> {
+fn set_defaults(
+    txn: &mut Txn<'_, '_>,
+    replication: wire::block::Replication,
+) -> Result<(), StoreError> {
     let before = txn.row::<DefaultsRow>(META, META_DEFAULTS)?;
     let DefaultsRow { replication: now, version } = before.unwrap_or_default();
-    // Write the first setting even if it equals the built-in default, so that `init_defaults` keeps it.
+    // Write the first setting even if it equals the built-in default, so that `init_defaults` keeps
+    // it.
     if before.is_none() || now != replication {
         let version = if now == replication { version } else { version + 1 };
         let row = DefaultsRow { replication, version };
@@ -308,8 +343,13 @@ pub(crate) fn init_defaults(
     Ok(Reply::Done)
 }
 
-/// Answers `ListBuckets` for one owner. A link shows the bucket that it leads to, or itself if that is gone.
-pub(crate) fn list(rows: &impl Rows, current: Current, request: &ListBuckets) -> Result<BucketPage, Stop> {
+/// Answers `ListBuckets` for one owner. A link shows the bucket that it leads to, or itself if that
+/// is gone.
+pub(crate) fn list(
+    rows: &impl Rows,
+    current: Current,
+    request: &ListBuckets,
+) -> Result<BucketPage, Stop> {
     access::check(rows, current, &request.authority.access_key, request.authority.access_version)?;
     let base = owner_row_key(&request.owner, &request.prefix);
     let names_at = owner_row_key(&request.owner, "").len();
@@ -318,7 +358,9 @@ pub(crate) fn list(rows: &impl Rows, current: Current, request: &ListBuckets) ->
     let mut names = Vec::new();
     let mut is_truncated = false;
     rows.scan(OWNER, &from, Some(&end_of(&base)), &mut |row_key, _| {
-        let name = std::str::from_utf8(&row_key[names_at..]).ok().and_then(|name| BucketName::new(name).ok());
+        let name = std::str::from_utf8(&row_key[names_at..])
+            .ok()
+            .and_then(|name| BucketName::new(name).ok());
         // The row without a name holds the count.
         let Some(name) = name else { return ControlFlow::Continue(()) };
         if names.len() as u64 >= u64::from(request.max) {
@@ -354,7 +396,11 @@ fn owned_count(rows: &impl Rows, owner: &UserId) -> Result<u64, StoreError> {
     Ok(rows.row(OWNER, &owner_row_key(owner, ""))?.unwrap_or(0))
 }
 
-fn is_empty_range(rows: &impl Rows, table: consensus::Table, prefix: &[u8]) -> Result<bool, StoreError> {
+fn is_empty_range(
+    rows: &impl Rows,
+    table: consensus::Table,
+    prefix: &[u8],
+) -> Result<bool, StoreError> {
     let mut is_empty = true;
     rows.scan(table, prefix, Some(&end_of(prefix)), &mut |_, _| {
         is_empty = false;

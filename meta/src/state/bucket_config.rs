@@ -1,12 +1,12 @@
 //! The documents of a bucket's configuration: CORS rules, tags, a policy and so on.
 //!
-//! OM stores them for gateways and does not read them. What apply needs is in fields of the bucket's row.
-//! That row also lists the kinds of documents that the bucket has, so that gateways do not ask for missing
-//! ones and a bucket is deleted without a search.
+//! OM stores them for gateways and does not read them. What apply needs is in fields of the
+//! bucket's row. That row also lists the kinds of documents that the bucket has, so that gateways
+//! do not ask for missing ones and a bucket is deleted without a search.
 //!
 //! Invariants:
-//! * Every change raises the bucket's `config_version`, so a document may be cached under (bucket id,
-//!   version).
+//! * Every change raises the bucket's `config_version`, so a document may be cached under (bucket
+//!   id, version).
 //! * The bucket's row lists exactly the rows of `bucket_config` that it has.
 //!
 //! Not here: what the documents say (gateway).
@@ -52,7 +52,8 @@ pub(crate) fn add(
     txn.put(BUCKET_CONFIG, &document_row_key(bucket, &kind), &DocumentRow { document })?;
     if let Err(at) = settings.documents.binary_search(&kind) {
         if settings.documents.len() >= BUCKET_DOCUMENTS_MAX {
-            let message = format!("the bucket has {BUCKET_DOCUMENTS_MAX} kinds of configuration already");
+            let message =
+                format!("the bucket has {BUCKET_DOCUMENTS_MAX} kinds of configuration already");
             return Err(Rejection::Invalid(message).into());
         }
         settings.documents.insert(at, kind);
@@ -62,14 +63,17 @@ pub(crate) fn add(
 
 pub(crate) fn delete(txn: &mut Txn<'_, '_>, command: &DeleteBucketConfig) -> Result<Reply, Stop> {
     let (bucket, mut row) = bucket::check_row(txn, txn.current, &command.bucket)?;
-    let Ok(at) = row.settings.documents.binary_search(&command.kind) else { return Ok(Reply::Done) };
+    let Ok(at) = row.settings.documents.binary_search(&command.kind) else {
+        return Ok(Reply::Done);
+    };
     row.settings.documents.remove(at);
     txn.delete(BUCKET_CONFIG, &document_row_key(bucket.id, &command.kind))?;
     bucket::put_changed(txn, &bucket, row)?;
     Ok(Reply::Done)
 }
 
-/// Deletes all documents of a bucket that is being deleted. These are at most `BUCKET_DOCUMENTS_MAX` rows.
+/// Deletes all documents of a bucket that is being deleted. These are at most
+/// `BUCKET_DOCUMENTS_MAX` rows.
 pub(crate) fn delete_all(txn: &mut Txn<'_, '_>, row: &BucketRow) -> Result<(), StoreError> {
     for kind in &row.settings.documents {
         txn.delete(BUCKET_CONFIG, &document_row_key(row.id, kind))?;

@@ -26,7 +26,8 @@ pub(crate) fn etag_of(parts: impl Iterator<Item = Etag>) -> Etag {
     Etag { md5: digest.finalize().into(), parts: count }
 }
 
-/// Returns the object's checksum. None if a part lacks its own, or if the algorithm cannot be combined.
+/// Returns the object's checksum. None if a part lacks its own, or if the algorithm cannot be
+/// combined.
 pub(crate) fn combine(
     algorithm: ChecksumAlgorithm,
     kind: ChecksumKind,
@@ -38,9 +39,10 @@ pub(crate) fn combine(
         ChecksumKind::Composite => {
             Some(Checksum { algorithm, kind, value: digest_of(algorithm, &values).into() })
         }
-        ChecksumKind::FullObject => {
-            Checksum::joined(algorithm, parts.iter().zip(&values).map(|(part, value)| (part.size, *value)))
-        }
+        ChecksumKind::FullObject => Checksum::joined(
+            algorithm,
+            parts.iter().zip(&values).map(|(part, value)| (part.size, *value)),
+        ),
     }
 }
 
@@ -72,8 +74,11 @@ mod tests {
     fn crcs_combine_to_that_of_all_bytes() {
         let pieces: [&[u8]; 3] = [b"first part", b"second", b"and the third one"];
         let whole = pieces.concat();
-        for algorithm in [ChecksumAlgorithm::Crc32, ChecksumAlgorithm::Crc32c, ChecksumAlgorithm::Crc64Nvme] {
-            let sums: Vec<Vec<Checksum>> = pieces.iter().map(|piece| vec![full(algorithm, piece)]).collect();
+        for algorithm in
+            [ChecksumAlgorithm::Crc32, ChecksumAlgorithm::Crc32c, ChecksumAlgorithm::Crc64Nvme]
+        {
+            let sums: Vec<Vec<Checksum>> =
+                pieces.iter().map(|piece| vec![full(algorithm, piece)]).collect();
             let parts: Vec<PartSums<'_>> = pieces
                 .iter()
                 .zip(&sums)
@@ -83,7 +88,10 @@ mod tests {
                     checksums,
                 })
                 .collect();
-            assert_eq!(combine(algorithm, ChecksumKind::FullObject, &parts), Some(full(algorithm, &whole)));
+            assert_eq!(
+                combine(algorithm, ChecksumKind::FullObject, &parts),
+                Some(full(algorithm, &whole))
+            );
         }
     }
 
@@ -95,7 +103,11 @@ mod tests {
             let joined: Vec<u8> = sums.iter().flat_map(|sum| sum.value.to_vec()).collect();
             let parts: Vec<PartSums<'_>> = sums
                 .iter()
-                .map(|sum| PartSums { size: 3, etag: Etag::default(), checksums: std::slice::from_ref(sum) })
+                .map(|sum| PartSums {
+                    size: 3,
+                    etag: Etag::default(),
+                    checksums: std::slice::from_ref(sum),
+                })
                 .collect();
             let composite = combine(algorithm, ChecksumKind::Composite, &parts).unwrap();
             assert_eq!(composite.value, full(algorithm, &joined).value);
@@ -108,9 +120,16 @@ mod tests {
         let with = PartSums { size: 1, etag: Etag::default(), checksums: &sum };
         let without = PartSums { size: 1, etag: Etag::default(), checksums: &[] };
         assert_eq!(
-            combine(ChecksumAlgorithm::Sha256, ChecksumKind::FullObject, std::slice::from_ref(&with)),
+            combine(
+                ChecksumAlgorithm::Sha256,
+                ChecksumKind::FullObject,
+                std::slice::from_ref(&with)
+            ),
             None
         );
-        assert_eq!(combine(ChecksumAlgorithm::Sha256, ChecksumKind::Composite, &[with, without]), None);
+        assert_eq!(
+            combine(ChecksumAlgorithm::Sha256, ChecksumKind::Composite, &[with, without]),
+            None
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Preconditions of writes and deletes. They are decided in apply, so that only one of several competing
-//! writes succeeds.
+//! Preconditions of writes and deletes. They are decided in apply, so that only one of several
+//! competing writes succeeds.
 
 use wire::om::{Judged, Rejection, WriteCondition};
 
@@ -7,7 +7,9 @@ use crate::schema::KeyRow;
 
 /// Checks in apply whether a write may replace or delete the object.
 pub(crate) fn check(condition: &WriteCondition, current: Option<&KeyRow>) -> Result<(), Rejection> {
-    if let WriteCondition::IfUnchanged(judged) | WriteCondition::IfNoncurrent { judged, .. } = condition {
+    if let WriteCondition::IfUnchanged(judged) | WriteCondition::IfNoncurrent { judged, .. } =
+        condition
+    {
         let is_unchanged = current.map_or(Judged::ABSENT, KeyRow::judged) == *judged;
         return if is_unchanged { Ok(()) } else { Err(Rejection::ObjectChanged) };
     }
@@ -28,8 +30,10 @@ mod tests {
         let here = Etag::whole([1; 16]);
         let other = Etag::whole([2; 16]);
         let failed = |current| Err(Rejection::PreconditionFailed { current });
-        let none_of =
-            |etags: &[Etag], must_exist| WriteCondition::IfNoneMatch { etags: etags.to_vec(), must_exist };
+        let none_of = |etags: &[Etag], must_exist| WriteCondition::IfNoneMatch {
+            etags: etags.to_vec(),
+            must_exist,
+        };
         for (condition, current, expected) in [
             (WriteCondition::None, None, Ok(())),
             (WriteCondition::None, Some(here), Ok(())),

@@ -1,8 +1,9 @@
-//! Copies share the blocks of their source. A copy of a key onto itself moves no bytes and keeps its
-//! references.
+//! Copies share the blocks of their source. A copy of a key onto itself moves no bytes and keeps
+//! its references.
 //!
-//! The command names the version that the gateway has checked. Apply takes the blocks from that version's row
-//! and fails if the version is gone, so a copy never gets blocks that are being freed.
+//! The command names the version that the gateway has checked. Apply takes the blocks from that
+//! version's row and fails if the version is gone, so a copy never gets blocks that are being
+//! freed.
 //!
 //! Not here: copies that cannot share (the gateway reads and writes the bytes).
 
@@ -16,14 +17,18 @@ use crate::state::{Reply, Stop, Txn, block, bucket, layout, lock};
 pub(crate) fn copy(txn: &mut Txn<'_, '_>, command: CopyKey) -> Result<Reply, Stop> {
     let source_bucket = bucket::check(txn, txn.current, &command.source_bucket)?;
     let bucket = bucket::check(txn, txn.current, &command.bucket)?;
-    let CopyOptions { checksum, version: source_name, tags, retention, legal_hold, acl } = command.options;
+    let CopyOptions { checksum, version: source_name, tags, retention, legal_hold, acl } =
+        command.options;
     let (_, source) = version::object(txn, &source_bucket, &command.source_key, source_name)?;
     if source.rest.version != command.source_version {
         return Err(Rejection::SourceChanged.into());
     }
     let tags = tags.unwrap_or_else(|| source.rest.state.settings.tags.clone());
-    let settings =
-        lock::settings_of_new(&bucket, KeySettings { tags, retention, legal_hold, acl }, txn.retention_ms)?;
+    let settings = lock::settings_of_new(
+        &bucket,
+        KeySettings { tags, retention, legal_hold, acl },
+        txn.retention_ms,
+    )?;
     let is_itself = source_bucket.id == bucket.id && command.source_key == command.key;
     // An older version comes back as it was stored, so that this costs no bytes.
     let is_restored =
@@ -36,7 +41,8 @@ pub(crate) fn copy(txn: &mut Txn<'_, '_>, command: CopyKey) -> Result<Reply, Sto
             return Err(Rejection::CannotShare.into());
         }
         let attributes = command.attributes.unwrap_or_else(|| source.rest.attributes.clone());
-        // Blocks with encrypted bytes cannot belong to a key that is not encrypted, and the reverse.
+        // Blocks with encrypted bytes cannot belong to a key that is not encrypted, and the
+        // reverse.
         if attributes.encryption.is_some() != source.rest.attributes.encryption.is_some()
             && source.head.size > 0
         {
@@ -69,8 +75,9 @@ pub(crate) fn copy(txn: &mut Txn<'_, '_>, command: CopyKey) -> Result<Reply, Sto
         }
         if !is_itself {
             let write_id = command.context.write_id();
-            let entries = layout::whole(txn, row.rest.write_id, &row.rest.data, COPY_SHARED_BLOCKS_MAX)?
-                .ok_or(Rejection::CannotShare)?;
+            let entries =
+                layout::whole(txn, row.rest.write_id, &row.rest.data, COPY_SHARED_BLOCKS_MAX)?
+                    .ok_or(Rejection::CannotShare)?;
             for entry in &entries {
                 if !block::share(txn, entry.block, write_id, bucket.id, &command.key)? {
                     return Err(Rejection::CannotShare.into());

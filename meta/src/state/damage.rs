@@ -1,4 +1,5 @@
-//! Lets operators delete what is damaged of a key, so that it can be read, listed, overwritten and deleted again.
+//! Lets operators delete what is damaged of a key, so that it can be read, listed, overwritten and
+//! deleted again.
 //!
 //! ```text
 //!   key, version    An unreadable row is dropped. Its version is lost, and the one below it may become visible.
@@ -7,13 +8,15 @@
 //!   block           If all of these can be read, the latest version whose blocks have an unreadable row is deleted.
 //! ```
 //!
-//! An unreadable row of a version no longer tells which blocks the version had. But each row of `block` names the key
-//! that the block was written for. So the leader searches this table for the key's name, and the command lists the blocks
-//! to release. A block is kept if it belongs to a readable version or to an upload in progress, or is shared with another
-//! key, because it is better to waste space than to free a block that is needed. For the same reason a bucket with an
+//! An unreadable row of a version no longer tells which blocks the version had. But each row of
+//! `block` names the key that the block was written for. So the leader searches this table for the
+//! key's name, and the command lists the blocks to release. A block is kept if it belongs to a
+//! readable version or to an upload in progress, or is shared with another key, because it is
+//! better to waste space than to free a block that is needed. For the same reason a bucket with an
 //! object lock keeps all blocks: an unreadable version may have been locked.
 //!
-//! Invariant: apply does not depend on what only this replica cannot read. The command says what is damaged.
+//! Invariant: apply does not depend on what only this replica cannot read. The command says what is
+//! damaged.
 //!
 //! Not here: how damage is found (see `worker::inspection`).
 
@@ -29,8 +32,8 @@ use wire::om::{DeletedVersion, Rejection, VersionName, WriteCondition};
 use crate::command::{DamagedVersions, DropDamagedKey};
 use crate::schema::{
     BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, Data, KEY, KeyRow, LAYOUT, NULL_VERSION,
-    SHARED_WRITE, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VersionRow, WORK, Work, WorkRow, corrupt,
-    decode, key_row_key, upload_row_key, version_order_of, versions_prefix,
+    SHARED_WRITE, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VersionRow, WORK, Work, WorkRow,
+    corrupt, decode, key_row_key, upload_row_key, version_order_of, versions_prefix,
 };
 use crate::state::usage::bucket_usage_key;
 use crate::state::{Bucket, Reply, RowsExt, Stop, Txn, block, bucket, end_of, version, work};
@@ -49,7 +52,8 @@ pub(crate) struct Found {
     pub(crate) kept_blocks: u64,
 }
 
-/// Finds out what is damaged about a key. Reads the whole `block` table if a row of a version is unreadable.
+/// Finds out what is damaged about a key. Reads the whole `block` table if a row of a version is
+/// unreadable.
 pub(crate) fn look(
     rows: &impl Rows,
     name: BucketName,
@@ -64,7 +68,8 @@ pub(crate) fn look(
     if current.is_none() {
         damaged.push((KEY, row_key.clone()));
     }
-    // How many readable versions have the data of each write. Writes of lost versions are added later.
+    // How many readable versions have the data of each write. Writes of lost versions are added
+    // later.
     let mut writes: BTreeMap<WriteId, u64> = BTreeMap::new();
     let mut null = None;
     if let Some(Some(row)) = &current {
@@ -99,7 +104,12 @@ pub(crate) fn look(
         release: Vec::new(),
         layouts: Vec::new(),
         skip: Vec::new(),
-        versions: DamagedVersions { lost, resets_null: pointer != Some(null), null, ..Default::default() },
+        versions: DamagedVersions {
+            lost,
+            resets_null: pointer != Some(null),
+            null,
+            ..Default::default()
+        },
     };
     let mut kept_blocks = 0;
     if command.is_row_damaged || !command.versions.lost.is_empty() {
@@ -114,7 +124,8 @@ pub(crate) fn look(
     for (write_id, count) in writes {
         let row_key = write_id.to_row_key();
         let right = match unless_damaged(rows.row::<u64>(SHARED_WRITE, &row_key))? {
-            // A lost version may have been locked and have this data too, so a bucket with an object lock never frees it.
+            // A lost version may have been locked and have this data too, so a bucket with an
+            // object lock never frees it.
             None => {
                 damaged.push((SHARED_WRITE, row_key.to_vec()));
                 count + u64::from(has_lock)
@@ -130,7 +141,8 @@ pub(crate) fn look(
         let (name, skip) = with_damaged_block(rows, &bucket, &command.key, current.flatten())?;
         kept_blocks = skip.len() as u64;
         command.skip = skip;
-        let deleted = DeletedVersion { name, bypasses_governance: false, judged_ms: Some(judged_ms) };
+        let deleted =
+            DeletedVersion { name, bypasses_governance: false, judged_ms: Some(judged_ms) };
         command.versions = DamagedVersions { deleted: Some(deleted), ..Default::default() };
     }
     Ok(Found { command, rows: damaged, kept_blocks })
@@ -145,8 +157,8 @@ fn unless_damaged<T>(outcome: Result<T, StoreError>) -> Result<Option<T>, StoreE
     }
 }
 
-/// Calls `visit` for the readable versions in `version`, the newest first, until it breaks. Returns the row keys of the
-/// others.
+/// Calls `visit` for the readable versions in `version`, the newest first, until it breaks. Returns
+/// the row keys of the others.
 fn scan_versions(
     rows: &impl Rows,
     bucket: BucketId,
@@ -201,8 +213,9 @@ struct Named {
     shared: u64,
 }
 
-/// Fills in which blocks the unreadable versions had, according to the blocks' own rows. `writes` belong to readable
-/// versions, and those of the others are added. Returns how many blocks are kept.
+/// Fills in which blocks the unreadable versions had, according to the blocks' own rows. `writes`
+/// belong to readable versions, and those of the others are added. Returns how many blocks are
+/// kept.
 fn find_blocks(
     rows: &impl Rows,
     bucket: &Bucket,
@@ -221,8 +234,8 @@ fn find_blocks(
         }
         Ok(ControlFlow::Continue(()))
     })?;
-    // If a copy shares a block, the block's own row names the source, and a row in `block_ref` names the
-    // copy.
+    // If a copy shares a block, the block's own row names the source, and a row in `block_ref`
+    // names the copy.
     rows.scan_readable(BLOCK_REF, &[], None, &mut |row_key, value| {
         let row: BlockRefRow = decode(BLOCK_REF, row_key, value)?;
         if row.bucket == bucket
@@ -242,7 +255,8 @@ fn find_blocks(
             Work::Layout { write_id } | Work::Release { write_id, .. } => {
                 by_write.remove(&write_id);
             }
-            // Unused parts of a new object will be released, and nobody can tell which of the blocks they have.
+            // Unused parts of a new object will be released, and nobody can tell which of the
+            // blocks they have.
             Work::Parts { upload, .. } => {
                 kept += by_write.remove(&upload).map_or(0, |named| named.own.len() as u64);
             }
@@ -251,7 +265,8 @@ fn find_blocks(
         Ok(ControlFlow::Continue(()))
     })?;
     for (write_id, Named { own, shared }) in by_write {
-        let upload = unless_damaged(rows.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, write_id)))?;
+        let upload =
+            unless_damaged(rows.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, write_id)))?;
         let is_under_way =
             upload.is_none_or(|upload| upload.is_some_and(|upload| upload.completed.is_none()));
         if is_under_way {
@@ -318,12 +333,13 @@ fn delete_readable(
         Some(DeletedVersion { name, bypasses_governance: false, judged_ms: None })
     });
     let deleted = deleted.ok_or(Rejection::NoSuchKey)?;
-    let Some((_, VersionRow::Object(row))) = version::find(txn, bucket.id, &command.key, deleted.name)?
+    let Some((_, VersionRow::Object(row))) =
+        version::find(txn, bucket.id, &command.key, deleted.name)?
     else {
         return Err(Rejection::NoSuchKey.into());
     };
-    let is_shared =
-        bucket.versioning.is_some() && txn.contains(SHARED_WRITE, &row.rest.write_id.to_row_key())?;
+    let is_shared = bucket.versioning.is_some()
+        && txn.contains(SHARED_WRITE, &row.rest.write_id.to_row_key())?;
     version::remove(txn, bucket, &command.key, &deleted, WriteCondition::None, &command.skip)?;
     Ok(Reply::Worked(match row.rest.data {
         Data::Blocks(entries) if !is_shared => {
@@ -334,7 +350,11 @@ fn delete_readable(
 }
 
 /// Drops or corrects rows that cannot be read.
-fn drop_unreadable(txn: &mut Txn<'_, '_>, bucket: &Bucket, command: &DropDamagedKey) -> Result<Reply, Stop> {
+fn drop_unreadable(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    command: &DropDamagedKey,
+) -> Result<Reply, Stop> {
     let DamagedVersions { lost, usage, resets_null, null, counts, .. } = &command.versions;
     if *resets_null {
         let row_key = key_row_key(bucket.id, command.key.as_bytes());
@@ -359,7 +379,8 @@ fn drop_unreadable(txn: &mut Txn<'_, '_>, bucket: &Bucket, command: &DropDamaged
         version::drop_unreadable(txn, bucket, &command.key, command.is_row_damaged, lost, delta)?;
     }
     if bucket.lock.is_some() {
-        // Nobody can tell whether the versions were locked. Their blocks stay, so that an expert can bring the data back.
+        // Nobody can tell whether the versions were locked. Their blocks stay, so that an expert
+        // can bring the data back.
         return Ok(Reply::Worked(0));
     }
     let mut released = 0;

@@ -1,19 +1,20 @@
 //! Retires versions, and hands freed blocks over to SCM.
 //!
-//! [`retire_version`] drops a version's references to its blocks. Freed blocks wait in `deleted`, together
-//! with the time at which they were freed. After the delete grace the leader hands them to SCM in batches:
+//! [`retire_version`] drops a version's references to its blocks. Freed blocks wait in `deleted`,
+//! together with the time at which they were freed. After the delete grace the leader hands them to
+//! SCM in batches:
 //!
 //! ```text
 //!   BeginHandover (logged: batch number, last row) -> LogDeletions to SCM -> FinishHandover (logged: rows dropped)
 //! ```
 //!
-//! The rows of a batch are logged before SCM hears of it. So a repeat after a crash has the same blocks and
-//! the same number, and SCM can answer it without looking. If a row of `deleted`, or the row of a block in a
-//! batch, is damaged, the leader of a sole voter names it in the command, and it is kept. Apply never depends
-//! on what only this replica cannot read.
+//! The rows of a batch are logged before SCM hears of it. So a repeat after a crash has the same
+//! blocks and the same number, and SCM can answer it without looking. If a row of `deleted`, or the
+//! row of a block in a batch, is damaged, the leader of a sole voter names it in the command, and
+//! it is kept. Apply never depends on what only this replica cannot read.
 //!
-//! Not here: the length of the grace. It is a setting of the leader, so the command contains the resulting
-//! time and index.
+//! Not here: the length of the grace. It is a setting of the leader, so the command contains the
+//! resulting time and index.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -38,7 +39,8 @@ const ROWS_BEFORE_QUEUE: usize = 300;
 /// Block lists up to this length are released by the retiring command itself.
 const RELEASED_AT_ONCE_MAX: usize = wire::limits::ROW_BLOCKS_MAX;
 
-/// Drops a version's references to its blocks. Short lists are released at once, long ones are queued.
+/// Drops a version's references to its blocks. Short lists are released at once, long ones are
+/// queued.
 pub(crate) fn retire_version(
     txn: &mut Txn<'_, '_>,
     write_id: WriteId,
@@ -47,7 +49,8 @@ pub(crate) fn retire_version(
     match data {
         Data::Empty | Data::Inline(_) => Ok(()),
         Data::Blocks(entries) => release_blocks(txn, write_id, entries),
-        // Readers page through the rows of a long list, so these are kept for the delete grace, like blocks.
+        // Readers page through the rows of a long list, so these are kept for the delete grace,
+        // like blocks.
         Data::Layout { .. } => work::queue_after_grace(txn, Work::Layout { write_id }),
     }
 }
@@ -72,14 +75,19 @@ pub(crate) fn release_blocks(
 }
 
 /// Chooses the next batch, or returns the one in progress.
-pub(crate) fn begin_handover(txn: &mut Txn<'_, '_>, command: &BeginHandover) -> Result<Reply, StoreError> {
+pub(crate) fn begin_handover(
+    txn: &mut Txn<'_, '_>,
+    command: &BeginHandover,
+) -> Result<Reply, StoreError> {
     if let Some(row) = txn.row::<HandoverRow>(META, META_HANDOVER)? {
         return Ok(Reply::Handover(Some(row)));
     }
     let count_max = command.count_max.min(HANDOVER_BLOCKS_MAX) as usize;
     let due = rows_but(txn, None, &command.skip, count_max)?;
-    let grace = Cutoff { before_ms: command.freed_before_ms, until_index: command.freed_until_index };
-    let Some((last, _)) = due.iter().take_while(|(row_key, row)| grace.covers(row_key, row.freed_ms)).last()
+    let grace =
+        Cutoff { before_ms: command.freed_before_ms, until_index: command.freed_until_index };
+    let Some((last, _)) =
+        due.iter().take_while(|(row_key, row)| grace.covers(row_key, row.freed_ms)).last()
     else {
         return Ok(Reply::Handover(None));
     };
@@ -90,7 +98,8 @@ pub(crate) fn begin_handover(txn: &mut Txn<'_, '_>, command: &BeginHandover) -> 
     Ok(Reply::Handover(Some(row)))
 }
 
-/// Returns the rows of `deleted` before `end`. Rows that the leader found damaged are not read at all.
+/// Returns the rows of `deleted` before `end`. Rows that the leader found damaged are not read at
+/// all.
 fn rows_but(
     rows: &impl Rows,
     end: Option<&[u8]>,
@@ -142,17 +151,23 @@ pub(crate) fn read_batch(rows: &impl Rows, handover: &HandoverRow) -> Result<Bat
     Ok(Batch { blocks, damaged_rows: readable.damaged, damaged_blocks })
 }
 
-/// Deletes the rows of a batch that SCM has logged, in `deleted` and in `block`. Rows that the leader found
-/// damaged are kept.
-pub(crate) fn finish_handover(txn: &mut Txn<'_, '_>, command: &FinishHandover) -> Result<Reply, StoreError> {
-    let handover = txn.row::<HandoverRow>(META, META_HANDOVER)?.filter(|row| row.batch == command.batch);
+/// Deletes the rows of a batch that SCM has logged, in `deleted` and in `block`. Rows that the
+/// leader found damaged are kept.
+pub(crate) fn finish_handover(
+    txn: &mut Txn<'_, '_>,
+    command: &FinishHandover,
+) -> Result<Reply, StoreError> {
+    let handover =
+        txn.row::<HandoverRow>(META, META_HANDOVER)?.filter(|row| row.batch == command.batch);
     let Some(handover) = handover else { return Ok(Reply::Worked(0)) };
     let end = end_of_batch(&handover);
     let rows = rows_but(txn, Some(&end), &command.skip, HANDOVER_BLOCKS_MAX as usize)?;
     for (row_key, row) in &rows {
         let block_key = row.block.to_row_key();
         if !command.skip_blocks.contains(&row.block)
-            && txn.row::<BlockRow>(BLOCK, &block_key)?.is_some_and(|row| row.state == BlockState::Freed)
+            && txn
+                .row::<BlockRow>(BLOCK, &block_key)?
+                .is_some_and(|row| row.state == BlockState::Freed)
         {
             txn.delete(BLOCK, &block_key)?;
         }
@@ -162,8 +177,12 @@ pub(crate) fn finish_handover(txn: &mut Txn<'_, '_>, command: &FinishHandover) -
     Ok(Reply::Worked(rows.len() as u32))
 }
 
-/// Returns how many freed blocks wait, up to `count_max`, and when the oldest was freed. For operators.
-pub(crate) fn backlog(rows: &impl Rows, count_max: usize) -> Result<(usize, Option<u64>), StoreError> {
+/// Returns how many freed blocks wait, up to `count_max`, and when the oldest was freed. For
+/// operators.
+pub(crate) fn backlog(
+    rows: &impl Rows,
+    count_max: usize,
+) -> Result<(usize, Option<u64>), StoreError> {
     let mut count = 0;
     let mut oldest_ms = None;
     rows.scan_readable(DELETED, &[], None, &mut |row_key, value| {
@@ -176,9 +195,12 @@ pub(crate) fn backlog(rows: &impl Rows, count_max: usize) -> Result<(usize, Opti
     Ok((count, oldest_ms))
 }
 
-/// Returns the size of the first `count_max` freed blocks that wait, and when the newest of all was freed.
-/// For operators.
-pub(crate) fn to_come_free(rows: &impl Rows, count_max: usize) -> Result<(u64, Option<u64>), StoreError> {
+/// Returns the size of the first `count_max` freed blocks that wait, and when the newest of all was
+/// freed. For operators.
+pub(crate) fn to_come_free(
+    rows: &impl Rows,
+    count_max: usize,
+) -> Result<(u64, Option<u64>), StoreError> {
     let mut bytes = 0u64;
     let waiting = rows.readable_rows::<DeletedRow>(DELETED, &[], None, count_max)?;
     for (_, row) in &waiting.rows {
@@ -187,20 +209,25 @@ pub(crate) fn to_come_free(rows: &impl Rows, count_max: usize) -> Result<(u64, O
         bytes = bytes.saturating_add(block.map_or(0, |block| block.length));
     }
     let newest = match rows.seek_back(DELETED, &[], None) {
-        Ok(Some((row_key, value))) => Some(decode::<DeletedRow>(DELETED, &row_key, &value)?.freed_ms),
+        Ok(Some((row_key, value))) => {
+            Some(decode::<DeletedRow>(DELETED, &row_key, &value)?.freed_ms)
+        }
         Ok(None) => None,
         Err(_) => waiting.rows.last().map(|(_, row)| row.freed_ms),
     };
     Ok((bytes, newest))
 }
 
-/// Returns None if no batch is in progress and no freed block has waited long enough. Otherwise returns the
-/// keys of damaged rows before the end of the next batch. A batch in progress gives an empty list.
+/// Returns None if no batch is in progress and no freed block has waited long enough. Otherwise
+/// returns the keys of damaged rows before the end of the next batch. A batch in progress gives an
+/// empty list.
 pub(crate) fn due(rows: &impl Rows, grace: Cutoff) -> Result<Option<Vec<Vec<u8>>>, StoreError> {
     if rows.contains(META, META_HANDOVER)? {
         return Ok(Some(Vec::new()));
     }
-    let next = rows.readable_rows::<DeletedRow>(DELETED, &[], None, HANDOVER_BLOCKS_MAX as usize)?;
-    let is_due = next.rows.first().is_some_and(|(row_key, row)| grace.covers(row_key, row.freed_ms));
+    let next =
+        rows.readable_rows::<DeletedRow>(DELETED, &[], None, HANDOVER_BLOCKS_MAX as usize)?;
+    let is_due =
+        next.rows.first().is_some_and(|(row_key, row)| grace.covers(row_key, row.freed_ms));
     Ok(is_due.then_some(next.damaged))
 }

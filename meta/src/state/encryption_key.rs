@@ -1,4 +1,5 @@
-//! Encryption keys. Each has versions: the last one seals new data keys, and each opens those that it has sealed.
+//! Encryption keys. Each has versions: the last one seals new data keys, and each opens those that
+//! it has sealed.
 //!
 //! Versions are only added, so a sealed data key names its version by its place in the list.
 //!
@@ -8,7 +9,9 @@ use consensus::StoreError;
 use wire::om::{EncryptionKeyChange, Rejection};
 
 use crate::command::SetEncryptionKey;
-use crate::schema::{ACCESS, ACCESS_ENCRYPTION_KEY, EncryptionKeyRow, EncryptionKeyVersion, access_row_key};
+use crate::schema::{
+    ACCESS, ACCESS_ENCRYPTION_KEY, EncryptionKeyRow, EncryptionKeyVersion, access_row_key,
+};
 use crate::state::{Reply, RowsExt, Stop, Txn, end_of};
 
 /// Maximum number of versions of a key. They are all in one row.
@@ -18,10 +21,13 @@ const LISTED_MAX: usize = 10_000;
 
 /// Returns an encryption key that may be used.
 pub(crate) fn get(rows: &impl RowsExt, name: &str) -> Result<EncryptionKeyRow, Stop> {
-    let row: Option<EncryptionKeyRow> = rows.row(ACCESS, &access_row_key(ACCESS_ENCRYPTION_KEY, name))?;
+    let row: Option<EncryptionKeyRow> =
+        rows.row(ACCESS, &access_row_key(ACCESS_ENCRYPTION_KEY, name))?;
     match row {
         None => Err(Rejection::NoSuchEncryptionKey(name.to_owned()).into()),
-        Some(row) if !row.is_enabled => Err(Rejection::EncryptionKeyDisabled(name.to_owned()).into()),
+        Some(row) if !row.is_enabled => {
+            Err(Rejection::EncryptionKeyDisabled(name.to_owned()).into())
+        }
         Some(row) => Ok(row),
     }
 }
@@ -29,7 +35,8 @@ pub(crate) fn get(rows: &impl RowsExt, name: &str) -> Result<EncryptionKeyRow, S
 /// Returns all encryption keys with their names.
 pub(crate) fn list(rows: &impl RowsExt) -> Result<Vec<(String, EncryptionKeyRow)>, StoreError> {
     let prefix = access_row_key(ACCESS_ENCRYPTION_KEY, "");
-    let found = rows.rows::<EncryptionKeyRow>(ACCESS, &prefix, Some(&end_of(&prefix)), LISTED_MAX)?;
+    let found =
+        rows.rows::<EncryptionKeyRow>(ACCESS, &prefix, Some(&end_of(&prefix)), LISTED_MAX)?;
     let name = |row_key: &[u8]| String::from_utf8_lossy(&row_key[prefix.len()..]).into_owned();
     Ok(found.into_iter().map(|(row_key, row)| (name(&row_key), row)).collect())
 }
@@ -40,7 +47,9 @@ pub(crate) fn set(txn: &mut Txn<'_, '_>, command: SetEncryptionKey) -> Result<Re
     let known = txn.row::<EncryptionKeyRow>(ACCESS, &row_key)?;
     let version = EncryptionKeyVersion { created_ms: txn.now_ms, sealed: command.sealed };
     let row = match (command.change, known) {
-        (EncryptionKeyChange::Create, None) => EncryptionKeyRow { is_enabled: true, versions: vec![version] },
+        (EncryptionKeyChange::Create, None) => {
+            EncryptionKeyRow { is_enabled: true, versions: vec![version] }
+        }
         (EncryptionKeyChange::Create, Some(_)) => {
             return Err(Rejection::EncryptionKeyExists(command.key).into());
         }
@@ -66,14 +75,16 @@ mod tests {
     use wire::ids::{LeaseId, WriteId};
     use wire::names::KeyName;
     use wire::om::{
-        CopyKey, CreateBucket, CreateUpload, DataKeyHolder, Encryption, KeyAttributes, StorageClass,
-        WriteCondition, WriteContext,
+        CopyKey, CreateBucket, CreateUpload, DataKeyHolder, Encryption, KeyAttributes,
+        StorageClass, WriteCondition, WriteContext,
     };
     use wire::segments::stored_bytes;
 
     use super::*;
     use crate::command::TakeLoan;
-    use crate::state::tests::{Core, block_id, bucket_ref, commit_key, commit_part, entry_of, user};
+    use crate::state::tests::{
+        Core, block_id, bucket_ref, commit_key, commit_part, entry_of, user,
+    };
 
     fn change(core: &mut Core, change: EncryptionKeyChange) -> Reply {
         core.apply(SetEncryptionKey { key: "a".into(), change, sealed: ByteBuf::from(vec![1]) })
@@ -86,7 +97,10 @@ mod tests {
         let missing = Rejection::NoSuchEncryptionKey("a".into());
         assert_eq!(change(&mut core, Rotate), Reply::Rejected(missing));
         assert_eq!(change(&mut core, Create), Reply::Done);
-        assert_eq!(change(&mut core, Create), Reply::Rejected(Rejection::EncryptionKeyExists("a".into())));
+        assert_eq!(
+            change(&mut core, Create),
+            Reply::Rejected(Rejection::EncryptionKeyExists("a".into()))
+        );
         assert_eq!(change(&mut core, Rotate), Reply::Done);
         assert_eq!(change(&mut core, Disable), Reply::Done);
         let refused = get(&core.view(), "a");
@@ -116,10 +130,12 @@ mod tests {
             options: Default::default(),
         });
         core.apply(TakeLoan { context: context(), lease: LeaseId(1), count: 4 });
-        let encryption = Some(Encryption { holder: DataKeyHolder::Customer, sealed: ByteBuf::new() });
+        let encryption =
+            Some(Encryption { holder: DataKeyHolder::Customer, sealed: ByteBuf::new() });
         let attributes = KeyAttributes { encryption, ..KeyAttributes::default() };
 
-        let mut commit = commit_key(context(), bucket.clone(), "k", vec![entry_of(block_id(1, 1), 100)]);
+        let mut commit =
+            commit_key(context(), bucket.clone(), "k", vec![entry_of(block_id(1, 1), 100)]);
         commit.attributes = attributes.clone();
         assert!(matches!(core.apply(commit.clone()), Reply::Rejected(Rejection::Invalid(_))));
         commit.context = context();

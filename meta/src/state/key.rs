@@ -1,19 +1,19 @@
 //! Keys: commit and deletion.
 //!
-//! A commit is one transaction. It repeats all checks that the gateway made before it received the body,
-//! takes the blocks out of their loans, and replaces the key's current version. So readers never see a part
-//! of an object.
+//! A commit is one transaction. It repeats all checks that the gateway made before it received the
+//! body, takes the blocks out of their loans, and replaces the key's current version. So readers
+//! never see a part of an object.
 //!
-//! Not here: what happens to the version that was there (see `version`), copies (see `copy`), listings (see
-//! `listing`).
+//! Not here: what happens to the version that was there (see `version`), copies (see `copy`),
+//! listings (see `listing`).
 
 use consensus::Rows;
 use wire::block::BlockEntry;
 use wire::ids::{SessionId, WriteId};
 use wire::limits::COMMIT_BLOCKS_MAX;
 use wire::om::{
-    CommitKey, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys, Encryption, KeyCommitted,
-    KeyHead, KeysDeleted, Rejection,
+    CommitKey, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys, Encryption,
+    KeyCommitted, KeyHead, KeysDeleted, Rejection,
 };
 use wire::segments::stored_bytes;
 
@@ -35,7 +35,8 @@ pub(crate) fn stored_size(size: u64, encryption: Option<&Encryption>) -> u64 {
     if encryption.is_some() { stored_bytes(size) } else { size }
 }
 
-/// Checks a block list and takes its ids out of the session's loans. `size` is the length of all blocks together.
+/// Checks a block list and takes its ids out of the session's loans. `size` is the length of all
+/// blocks together.
 pub(crate) fn take_blocks(
     rows: &impl Rows,
     session: SessionId,
@@ -60,7 +61,9 @@ pub(crate) fn take_blocks(
 
 fn check_entries(size: u64, entries: &[BlockEntry]) -> Result<(), Rejection> {
     if entries.len() > COMMIT_BLOCKS_MAX {
-        return Err(Rejection::Invalid(format!("more than {COMMIT_BLOCKS_MAX} blocks in one commit")));
+        return Err(Rejection::Invalid(format!(
+            "more than {COMMIT_BLOCKS_MAX} blocks in one commit"
+        )));
     }
     let mut sum = 0u64;
     for entry in entries {
@@ -121,8 +124,11 @@ pub(crate) fn commit(txn: &mut Txn<'_, '_>, command: CommitKey) -> Result<Reply,
 /// Applies `DeleteKeys`, each key by itself.
 pub(crate) fn delete(txn: &mut Txn<'_, '_>, command: &DeleteKeys) -> Result<Reply, Stop> {
     let (bucket, row) = bucket::check_row(txn, txn.current, &command.bucket)?;
-    let count_max =
-        if bucket.versioning.is_some() { DELETE_VERSIONS_PER_COMMAND } else { DELETE_KEYS_PER_COMMAND };
+    let count_max = if bucket.versioning.is_some() {
+        DELETE_VERSIONS_PER_COMMAND
+    } else {
+        DELETE_KEYS_PER_COMMAND
+    };
     if command.keys.len() > count_max {
         return Err(Rejection::Invalid(format!("more than {count_max} keys in one command")).into());
     }
@@ -130,7 +136,9 @@ pub(crate) fn delete(txn: &mut Txn<'_, '_>, command: &DeleteKeys) -> Result<Repl
     let mut markers = Vec::new();
     for (place, (key, condition)) in command.keys.iter().enumerate() {
         let deleted = match command.versions.get(place) {
-            Some(Some(version)) => version::remove(txn, &bucket, key, version, condition.clone(), &[]),
+            Some(Some(version)) => {
+                version::remove(txn, &bucket, key, version, condition.clone(), &[])
+            }
             _ => {
                 let cause = Cause::Delete { by: row.owner.id.clone() };
                 version::replace_current(txn, &bucket, key, cause, condition.clone(), |_| Ok(None))

@@ -1,8 +1,8 @@
-//! Block lists. Short ones are in the version's row. Long ones are in `layout` rows of 16 KiB with the row
-//! key (write id, first byte).
+//! Block lists. Short ones are in the version's row. Long ones are in `layout` rows of 16 KiB with
+//! the row key (write id, first byte).
 //!
-//! A row is a MessagePack array of block entries in object order, so that a GET in the middle of a 5 TiB
-//! object reads one row.
+//! A row is a MessagePack array of block entries in object order, so that a GET in the middle of a
+//! 5 TiB object reads one row.
 //!
 //! Not here: removal (see `deletion` and `work`).
 
@@ -18,7 +18,8 @@ use wire::om::Rejection;
 use crate::schema::{Data, LAYOUT, decode, layout_row_key};
 use crate::state::{Stop, Txn};
 
-/// Maximum number of `layout` rows that one command writes. An object of 5 TiB in blocks of 64 MiB needs 230.
+/// Maximum number of `layout` rows that one command writes. An object of 5 TiB in blocks of 64 MiB
+/// needs 230.
 const LAYOUT_ROWS_MAX: usize = 320;
 /// MessagePack's marker of an array whose length follows in four bytes.
 const ARRAY_32: u8 = 0xdd;
@@ -30,8 +31,15 @@ pub(crate) fn store(
     entries: impl Iterator<Item = BlockEntry>,
 ) -> Result<Data, Stop> {
     let mut head: Vec<BlockEntry> = Vec::with_capacity(ROW_BLOCKS_MAX);
-    let mut writer =
-        RowWriter { write_id, first_byte: 0, next_byte: 0, count: 0, entries: 0, rows: 0, bytes: Vec::new() };
+    let mut writer = RowWriter {
+        write_id,
+        first_byte: 0,
+        next_byte: 0,
+        count: 0,
+        entries: 0,
+        rows: 0,
+        bytes: Vec::new(),
+    };
     for entry in entries {
         if writer.entries == 0 && head.len() < ROW_BLOCKS_MAX {
             head.push(entry);
@@ -87,8 +95,8 @@ impl RowWriter {
     }
 }
 
-/// Returns up to `count_max` entries, starting with the one that holds byte `from`, and the byte at which the
-/// first one begins.
+/// Returns up to `count_max` entries, starting with the one that holds byte `from`, and the byte at
+/// which the first one begins.
 pub(crate) fn page(
     rows: &impl Rows,
     write_id: WriteId,
@@ -121,7 +129,9 @@ pub(crate) fn layout_page(
         Some(next) => layout_row_key(write_id, next).to_vec(),
         None => end.clone(),
     };
-    let Some((start_key, _)) = rows.seek_back(LAYOUT, &first, Some(&behind))? else { return Ok(None) };
+    let Some((start_key, _)) = rows.seek_back(LAYOUT, &first, Some(&behind))? else {
+        return Ok(None);
+    };
     let mut page = Page { from, count_max, start: None, entries: Vec::new() };
     let mut fault = None;
     rows.scan(LAYOUT, &start_key, Some(&end), &mut |row_key, value| {
@@ -175,6 +185,8 @@ pub(crate) fn whole(
         Data::Empty => Ok(Some(Vec::new())),
         Data::Layout { entries } if *entries as usize > count_max => Ok(None),
         Data::Inline(_) => Ok(None),
-        data => Ok(Some(page(rows, write_id, data, 0, count_max)?.map_or_else(Vec::new, |(_, list)| list))),
+        data => Ok(Some(
+            page(rows, write_id, data, 0, count_max)?.map_or_else(Vec::new, |(_, list)| list),
+        )),
     }
 }

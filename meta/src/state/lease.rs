@@ -1,11 +1,11 @@
 //! Leases: ranges of block ids that SCM granted. Their rows are the only source of loans.
 //!
-//! A lease is granted, logged here, and lent from in order. It ends when it is used up or its container has
-//! left OPEN. OM then tells SCM, and deletes the row once SCM has logged the return.
+//! A lease is granted, logged here, and lent from in order. It ends when it is used up or its
+//! container has left OPEN. OM then tells SCM, and deletes the row once SCM has logged the return.
 //!
-//! A container that SCM has sealed is *retired* here once nothing uses it. A row records this for good, so
-//! that ids of a late grant are never lent and SCM may delete the replicas. Reports of datanodes play no part
-//! in this decision.
+//! A container that SCM has sealed is *retired* here once nothing uses it. A row records this for
+//! good, so that ids of a late grant are never lent and SCM may delete the replicas. Reports of
+//! datanodes play no part in this decision.
 //!
 //! Not here: talking to SCM (see `leases` and `worker`).
 
@@ -52,7 +52,10 @@ pub(crate) fn end(txn: &mut Txn<'_, '_>, leases: &[LeaseId]) -> Result<Reply, St
 }
 
 /// Drops ended leases whose return SCM has logged.
-pub(crate) fn drop_returned(txn: &mut Txn<'_, '_>, leases: &[LeaseId]) -> Result<Reply, StoreError> {
+pub(crate) fn drop_returned(
+    txn: &mut Txn<'_, '_>,
+    leases: &[LeaseId],
+) -> Result<Reply, StoreError> {
     for lease in leases {
         let row_key = lease.to_be_bytes();
         if txn.row::<LeaseRow>(LEASE, &row_key)?.is_some_and(|row| row.is_ended) {
@@ -67,23 +70,31 @@ pub(crate) fn is_retired(rows: &impl Rows, container: ContainerId) -> Result<boo
     rows.contains(RETIRED, &container.to_be_bytes())
 }
 
-/// Whether nothing uses a container: no owned or freed block, no loan, and no lease, not even an ended one.
+/// Whether nothing uses a container: no owned or freed block, no loan, and no lease, not even an
+/// ended one.
 pub(crate) fn is_retirable(rows: &impl Rows, container: ContainerId) -> Result<bool, StoreError> {
     let prefix = container.to_be_bytes();
     let end = end_of(&prefix);
-    if rows.seek(BLOCK, &prefix, Some(&end))?.is_some() || rows.seek(LOAN, &prefix, Some(&end))?.is_some() {
+    if rows.seek(BLOCK, &prefix, Some(&end))?.is_some()
+        || rows.seek(LOAN, &prefix, Some(&end))?.is_some()
+    {
         return Ok(false);
     }
     let mut has_lease = Ok(false);
     // This scan is short, because there are only a few leases per replication type.
     rows.scan(LEASE, &[], None, &mut |row_key, value| {
         has_lease = decode::<LeaseRow>(LEASE, row_key, value).map(|row| row.container == container);
-        if matches!(has_lease, Ok(false)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if matches!(has_lease, Ok(false)) {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
     })?;
     Ok(!has_lease?)
 }
 
-/// Declares a container empty, if it is. Returns 1 if it is declared empty now or was before, else 0.
+/// Declares a container empty, if it is. Returns 1 if it is declared empty now or was before,
+/// else 0.
 pub(crate) fn retire(txn: &mut Txn<'_, '_>, container: ContainerId) -> Result<Reply, StoreError> {
     if is_retired(txn, container)? {
         return Ok(Reply::Worked(1));

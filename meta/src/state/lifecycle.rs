@@ -1,5 +1,5 @@
-//! Finds what the lifecycle rules of a bucket remove or move to another storage class, and moves it. Reads the bucket in pages,
-//! so each call is bounded.
+//! Finds what the lifecycle rules of a bucket remove or move to another storage class, and moves
+//! it. Reads the bucket in pages, so each call is bounded.
 //!
 //! ```text
 //!   key             current versions
@@ -7,10 +7,11 @@
 //!   upload_order    unfinished uploads
 //! ```
 //!
-//! Only the rows that begin with the common prefix of all rules are read, and most of them only as far as their head.
+//! Only the rows that begin with the common prefix of all rules are read, and most of them only as
+//! far as their head.
 //!
-//! A damaged row is passed over. Nothing below it is found too early: fewer versions are counted than there are, and a delete
-//! marker above it stays, because its removal needs the damaged row.
+//! A damaged row is passed over. Nothing below it is found too early: fewer versions are counted
+//! than there are, and a delete marker above it stays, because its removal needs the damaged row.
 //!
 //! Not here: what the rules say ([`wire::lifecycle`]), removing what was found (the worker).
 
@@ -26,8 +27,8 @@ use wire::operator::PauseLifecycle;
 
 use crate::command::{MoveVersions, NoteLifecycle, VersionMove};
 use crate::schema::{
-    KEY, KeyRow, META, META_LIFECYCLE, META_LIFECYCLE_PAUSED, SearchPlace, UPLOAD, UPLOAD_ORDER, UploadRow,
-    VERSION, VersionRow, VersionsAbove, corrupt, escape, upload_row_key,
+    KEY, KeyRow, META, META_LIFECYCLE, META_LIFECYCLE_PAUSED, SearchPlace, UPLOAD, UPLOAD_ORDER,
+    UploadRow, VERSION, VersionRow, VersionsAbove, corrupt, escape, upload_row_key,
 };
 use crate::state::listing::unescaped;
 use crate::state::version::{self, Place};
@@ -73,7 +74,12 @@ impl Found {
             Thing::Noncurrent(name, ..) => Some(name),
             _ => None,
         };
-        Some(VersionMove { key: self.key.clone(), version, condition: self.condition(), class: self.class? })
+        Some(VersionMove {
+            key: self.key.clone(),
+            version,
+            condition: self.condition(),
+            class: self.class?,
+        })
     }
 }
 
@@ -117,7 +123,11 @@ pub(crate) struct Page {
 
 impl Search<'_> {
     /// Reads the next page.
-    pub(crate) fn page(&self, rows: &impl Rows, mut place: SearchPlace) -> Result<Page, StoreError> {
+    pub(crate) fn page(
+        &self,
+        rows: &impl Rows,
+        mut place: SearchPlace,
+    ) -> Result<Page, StoreError> {
         let mut page = Page::default();
         while let Some(table) = TABLES.get(usize::from(place.table)) {
             if let Some((from, end)) = self.range(*table, &place) {
@@ -227,7 +237,12 @@ impl Search<'_> {
         Ok(is_over)
     }
 
-    fn judge_current(&self, row_key: &[u8], value: &[u8], page: &mut Page) -> Result<(), StoreError> {
+    fn judge_current(
+        &self,
+        row_key: &[u8],
+        value: &[u8],
+        page: &mut Page,
+    ) -> Result<(), StoreError> {
         let name = &row_key[size_of::<u64>()..];
         let Ok(key) = std::str::from_utf8(name) else { return Ok(()) };
         let head = KeyRow::decode_head(row_key, value)?;
@@ -295,7 +310,8 @@ impl Search<'_> {
                     self.judge_lone_marker(&row_key, &marker, page);
                 }
                 let modified_ms = current_since(rows, prefix)?;
-                above = VersionsAbove { prefix: prefix.to_vec().into(), modified_ms, noncurrent: 0 };
+                above =
+                    VersionsAbove { prefix: prefix.to_vec().into(), modified_ms, noncurrent: 0 };
             }
             marker = None;
             let is_newest = above.modified_ms.is_none();
@@ -304,7 +320,9 @@ impl Search<'_> {
                 VersionRow::Marker(marker) => marker.modified_ms,
             };
             match row {
-                VersionRow::Marker(newest) if is_newest => marker = Some((row_key.to_vec(), newest)),
+                VersionRow::Marker(newest) if is_newest => {
+                    marker = Some((row_key.to_vec(), newest))
+                }
                 row => self.judge_noncurrent(row_key, row, &mut above, page),
             }
             above.modified_ms = Some(modified_ms);
@@ -312,8 +330,14 @@ impl Search<'_> {
                 is_over = false;
                 // Whether the marker is alone is decided when it is read again with what follows.
                 *place = match marker.take() {
-                    Some((row_key, _)) => SearchPlace { from: row_key.into(), above: None, ..*place },
-                    None => SearchPlace { from: after(row_key).into(), above: Some(above.clone()), ..*place },
+                    Some((row_key, _)) => {
+                        SearchPlace { from: row_key.into(), above: None, ..*place }
+                    }
+                    None => SearchPlace {
+                        from: after(row_key).into(),
+                        above: Some(above.clone()),
+                        ..*place
+                    },
                 };
                 return Ok(ControlFlow::Break(()));
             }
@@ -334,7 +358,13 @@ impl Search<'_> {
     }
 
     /// Judges a version that is older than another one of its key.
-    fn judge_noncurrent(&self, row_key: &[u8], row: VersionRow, above: &mut VersionsAbove, page: &mut Page) {
+    fn judge_noncurrent(
+        &self,
+        row_key: &[u8],
+        row: VersionRow,
+        above: &mut VersionsAbove,
+        page: &mut Page,
+    ) {
         let Some(name) = name_of(row_key) else { return };
         let Ok(key) = std::str::from_utf8(&name) else { return };
         let newer = above.noncurrent;
@@ -343,7 +373,8 @@ impl Search<'_> {
             VersionRow::Object(row) => {
                 above.noncurrent = newer.saturating_add(1);
                 let settings = &row.rest.state.settings;
-                let subject = Subject { key, size: Some(row.head.size), tags: Some(&settings.tags) };
+                let subject =
+                    Subject { key, size: Some(row.head.size), tags: Some(&settings.tags) };
                 (subject, row.judged(), row.rest.state.noncurrent_ms, kept_until(settings))
             }
             VersionRow::Marker(_) => (Subject::without_data(key), Judged::ABSENT, None, 0),
@@ -355,11 +386,23 @@ impl Search<'_> {
             let age = Age::Noncurrent { since_ms, newer };
             let transition = self.transition(&subject, row.head.storage_class, age, due);
             // Whether enough newer versions are left matters only for deletions.
-            self.add_move(page, &name, Thing::Noncurrent(version, judged, 0), row.head.size, transition);
+            self.add_move(
+                page,
+                &name,
+                Thing::Noncurrent(version, judged, 0),
+                row.head.size,
+                transition,
+            );
         }
         let noncurrent = due.and_then(|due| self.rules.rules[due.rule].noncurrent);
         let keep = noncurrent.and_then(|noncurrent| noncurrent.keep).unwrap_or(0);
-        self.add(page, &name, Thing::Noncurrent(version, judged, keep), subject.size.unwrap_or(0), due);
+        self.add(
+            page,
+            &name,
+            Thing::Noncurrent(version, judged, keep),
+            subject.size.unwrap_or(0),
+            due,
+        );
     }
 }
 
@@ -419,7 +462,11 @@ pub(crate) fn move_versions(txn: &mut Txn<'_, '_>, command: &MoveVersions) -> Re
     Ok(Reply::Moved(moved))
 }
 
-fn move_version(txn: &mut Txn<'_, '_>, bucket: &Bucket, command: &VersionMove) -> Result<bool, Stop> {
+fn move_version(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    command: &VersionMove,
+) -> Result<bool, Stop> {
     let VersionMove { key, version, condition, class } = command;
     let found = match version {
         Some(name) => version::find_if(txn, bucket, key, *name, condition.clone())?,

@@ -1,11 +1,12 @@
 //! Lists keys and uploads in byte order, and groups them by a delimiter.
 //!
-//! A common prefix is listed when its first key is found, and the scan then skips everything under it. So the
-//! cost of a page depends on what it returns, and not on how many keys a prefix hides. Only the head of a
-//! key's row is decoded.
+//! A common prefix is listed when its first key is found, and the scan then skips everything under
+//! it. So the cost of a page depends on what it returns, and not on how many keys a prefix hides.
+//! Only the head of a key's row is decoded.
 //!
-//! A page starts directly after `after`. If `after` is itself a common prefix, everything under it is
-//! skipped. If `after` is a name under a common prefix, that prefix is listed again if it has later keys.
+//! A page starts directly after `after`. If `after` is itself a common prefix, everything under it
+//! is skipped. If `after` is a name under a common prefix, that prefix is listed again if it has
+//! later keys.
 //!
 //! Not here: S3's markers and tokens (the gateway maps them to `after`).
 
@@ -23,7 +24,11 @@ use crate::schema::{
 use crate::state::{RowsExt, end_of};
 
 /// Returns the common prefix of `name`, which ends with the first delimiter after `prefix`.
-pub(super) fn common_prefix<'n>(name: &'n [u8], prefix: &[u8], delimiter: &[u8]) -> Option<&'n [u8]> {
+pub(super) fn common_prefix<'n>(
+    name: &'n [u8],
+    prefix: &[u8],
+    delimiter: &[u8],
+) -> Option<&'n [u8]> {
     if delimiter.is_empty() {
         return None;
     }
@@ -63,7 +68,8 @@ pub(crate) fn list_keys(
     let base = bucket.to_be_bytes();
     let (prefix, delimiter) = (request.prefix.as_bytes(), request.delimiter.as_bytes());
     let end = end_of(&[&base, prefix].concat());
-    let mut from = [&base, start_name(prefix, delimiter, request.after.as_bytes()).as_slice()].concat();
+    let mut from =
+        [&base, start_name(prefix, delimiter, request.after.as_bytes()).as_slice()].concat();
     loop {
         let step = scan_page(rows, KEY, &from, &end, &mut |row_key, value| {
             if page.items.len() == max {
@@ -155,13 +161,15 @@ pub(crate) fn list_uploads(
             if page.items.len() + found.len() == max {
                 return Ok(Some(Step::Truncated));
             }
-            let name = unescaped(&row_key[base.len()..]).ok_or_else(|| corrupt(UPLOAD_ORDER, row_key))?;
+            let name =
+                unescaped(&row_key[base.len()..]).ok_or_else(|| corrupt(UPLOAD_ORDER, row_key))?;
             if let Some(common) = common_prefix(&name, prefix, delimiter) {
                 page.items.push(UploadItem::Prefix(text_of(UPLOAD_ORDER, row_key, common)?));
                 return Ok(Some(Step::Past(common.to_vec())));
             }
             let id = value.first_chunk().ok_or_else(|| corrupt(UPLOAD_ORDER, row_key))?;
-            // The uploads are read after the scan. Remember how many prefixes come before each of them.
+            // The uploads are read after the scan. Remember how many prefixes come before each of
+            // them.
             found.push((page.items.len(), WriteId::from_row_key(*id)));
             Ok(None)
         })?;
@@ -192,14 +200,19 @@ fn with_uploads(
         items.extend(prefixes.by_ref().take(before - passed));
         passed = before;
         let row_key = upload_row_key(bucket, upload);
-        let row = rows.row::<UploadRow>(UPLOAD, &row_key)?.ok_or_else(|| corrupt(UPLOAD, &row_key))?;
+        let row =
+            rows.row::<UploadRow>(UPLOAD, &row_key)?.ok_or_else(|| corrupt(UPLOAD, &row_key))?;
         items.push(UploadItem::Upload(row.info(upload)));
     }
     items.extend(prefixes);
     Ok(items)
 }
 
-fn first_upload(rows: &impl Rows, bucket: BucketId, request: &ListUploads) -> Result<Vec<u8>, StoreError> {
+fn first_upload(
+    rows: &impl Rows,
+    bucket: BucketId,
+    request: &ListUploads,
+) -> Result<Vec<u8>, StoreError> {
     let base = bucket.to_be_bytes();
     let after = request.key_after.as_bytes();
     if after.is_empty() {
@@ -214,8 +227,8 @@ fn first_upload(rows: &impl Rows, bucket: BucketId, request: &ListUploads) -> Re
         return Ok(end_of(&[escaped(&base, after).as_slice(), &ESCAPE_END].concat()));
     };
     let row = rows.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
-    // The upload may be gone by now. It was created after its session was opened, so starting at the index of
-    // the session may list some uploads again, but skips none.
+    // The upload may be gone by now. It was created after its session was opened, so starting at
+    // the index of the session may list some uploads again, but skips none.
     let index = row.map_or(upload.session.0, |row| row.created_index + 1);
     Ok(upload_order_row_key(bucket, after, index))
 }

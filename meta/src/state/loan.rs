@@ -1,10 +1,12 @@
 //! Loans: block ids lent to a session.
 //!
-//! A loan's row has one bit per id. The bit is cleared when the id is committed (the block is then owned),
-//! when it is released, or when the loan ends (the block is then freed). No bit is ever set again. So if an
-//! id is committed and taken back at the same time, the first command in the log wins.
+//! A loan's row has one bit per id. The bit is cleared when the id is committed (the block is then
+//! owned), when it is released, or when the loan ends (the block is then freed). No bit is ever set
+//! again. So if an id is committed and taken back at the same time, the first command in the log
+//! wins.
 //!
-//! Invariant: every id that was lent is on loan, owned, freed, named by a queued `Free`, or deleted.
+//! Invariant: every id that was lent is on loan, owned, freed, named by a queued `Free`, or
+//! deleted.
 //!
 //! Not here: which lease to lend from (the leader chooses it in prepare).
 
@@ -28,7 +30,8 @@ pub(crate) const LOANS_ENDED_MAX: usize = 100;
 /// Lends ids of a lease.
 pub(crate) fn take(txn: &mut Txn<'_, '_>, command: &TakeLoan) -> Result<Reply, Stop> {
     let lease_key = command.lease.to_be_bytes();
-    let Some(mut lease) = txn.row::<LeaseRow>(LEASE, &lease_key)?.filter(|lease| lease.left() > 0) else {
+    let Some(mut lease) = txn.row::<LeaseRow>(LEASE, &lease_key)?.filter(|lease| lease.left() > 0)
+    else {
         return Ok(Reply::LeaseExhausted);
     };
     let wanted = command.count.clamp(1, LOAN_IDS_MAX);
@@ -89,7 +92,9 @@ impl Loans {
         if !known {
             let from = pair(block.container.0, 0);
             let to = pair(block.container.0, block.local.0.saturating_add(1));
-            let Some((row_key, value)) = rows.seek_back(LOAN, &from, Some(&to))? else { return Ok(false) };
+            let Some((row_key, value)) = rows.seek_back(LOAN, &from, Some(&to))? else {
+                return Ok(false);
+            };
             let row: LoanRow = decode(LOAN, &row_key, &value)?;
             let first = first_of(&row_key);
             if !covers(first, &row, block) {
@@ -128,7 +133,11 @@ impl Loans {
 
 fn covers(first: (ContainerId, LocalId), row: &LoanRow, block: BlockId) -> bool {
     first.0 == block.container
-        && block.local.0.checked_sub(first.1.0).is_some_and(|distance| distance < u64::from(row.count))
+        && block
+            .local
+            .0
+            .checked_sub(first.1.0)
+            .is_some_and(|distance| distance < u64::from(row.count))
 }
 
 /// Returns the container and first id in a loan's row key.
@@ -137,11 +146,13 @@ pub(crate) fn first_of(row_key: &[u8]) -> (ContainerId, LocalId) {
     (ContainerId((number >> 64) as u64), LocalId(number as u64))
 }
 
-/// Applies `ReleaseBlocks`. Ids that are not on loan to the session are ignored, because they were committed
-/// or freed before.
+/// Applies `ReleaseBlocks`. Ids that are not on loan to the session are ignored, because they were
+/// committed or freed before.
 pub(crate) fn release(txn: &mut Txn<'_, '_>, command: &ReleaseBlocks) -> Result<Reply, Stop> {
     if command.blocks.len() > usize::from(LOAN_IDS_MAX) {
-        return Err(Rejection::Invalid(format!("more than {LOAN_IDS_MAX} blocks in one release")).into());
+        return Err(
+            Rejection::Invalid(format!("more than {LOAN_IDS_MAX} blocks in one release")).into()
+        );
     }
     let session = command.context.session;
     let mut loans = Loans::default();

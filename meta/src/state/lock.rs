@@ -1,6 +1,7 @@
 //! Object lock: which versions must not be deleted, and how their locks may change.
 //!
-//! Everything is decided in apply, by the command's time and the version's row, so no way into OM gets around it.
+//! Everything is decided in apply, by the command's time and the version's row, so no way into OM
+//! gets around it.
 //!
 //! Not here: who may bypass governance (the gateway asks the authorizer).
 
@@ -9,8 +10,8 @@ use wire::om::{KeySettings, Rejection, Retention, RetentionMode};
 
 use crate::state::Bucket;
 
-/// Returns the time by which retentions are judged: that of the leader, which may be earlier than OM's. A clock that is
-/// ahead would otherwise end retentions early.
+/// Returns the time by which retentions are judged: that of the leader, which may be earlier than
+/// OM's. A clock that is ahead would otherwise end retentions early.
 pub(crate) fn time(now_ms: UnixMs, judged_ms: Option<UnixMs>) -> UnixMs {
     judged_ms.map_or(now_ms, |judged_ms| judged_ms.min(now_ms))
 }
@@ -40,7 +41,8 @@ pub(crate) fn decide_removal(
     if is_retained || settings.legal_hold == Some(true) { Err(Rejection::Locked) } else { Ok(()) }
 }
 
-/// Fails if a retention must not take the place of another: it is weaker, and the caller cannot bypass the old one.
+/// Fails if a retention must not take the place of another: it is weaker, and the caller cannot
+/// bypass the old one.
 pub(crate) fn check_retention(
     old: Option<Retention>,
     new: Option<Retention>,
@@ -53,7 +55,8 @@ pub(crate) fn check_retention(
     if is_allowed { Ok(()) } else { Err(Rejection::Locked) }
 }
 
-/// Returns the settings of a new version: those given, with the bucket's default retention if none is given.
+/// Returns the settings of a new version: those given, with the bucket's default retention if none
+/// is given.
 pub(crate) fn settings_of_new(
     bucket: &Bucket,
     mut settings: KeySettings,

@@ -1,5 +1,5 @@
-//! Applies commands to rows. The result depends only on the commands and rows, so it is the same on every
-//! replica.
+//! Applies commands to rows. The result depends only on the commands and rows, so it is the same on
+//! every replica.
 //!
 //! ```text
 //!   entry --> decode --> clock --> in_session (repeat? refused?) --> apply of a module --> reply
@@ -12,8 +12,8 @@
 //! * A command writes at most `COMMAND_ROWS_MAX` rows. Larger work is queued (see `work`).
 //! * The places of versions ascend, even if the time goes back (see `time`).
 //!
-//! Not here: who proposes commands (see `server` and `worker`), answers to reads (see `answer`, which uses
-//! the same functions).
+//! Not here: who proposes commands (see `server` and `worker`), answers to reads (see `answer`,
+//! which uses the same functions).
 
 pub(crate) mod access;
 pub(crate) mod block;
@@ -55,7 +55,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use wire::block::Pipeline;
 use wire::clock::UnixMs;
-use wire::ids::{BucketId, ContainerId, Generation, LoanId, LocalId, SessionId, VersionId, WriteId};
+use wire::ids::{
+    BucketId, ContainerId, Generation, LoanId, LocalId, SessionId, VersionId, WriteId,
+};
 use wire::limits::COMMAND_ROWS_MAX;
 use wire::names::{BucketName, VolumeName};
 use wire::om::{
@@ -66,8 +68,8 @@ use wire::operator::Quota;
 
 use crate::command::Command;
 use crate::schema::{
-    self, ClockRow, DefaultsRow, HandoverRow, META, META_ACCESS_VERSION, META_CLOCK, META_DEFAULTS, TABLES,
-    decode, encode,
+    self, ClockRow, DefaultsRow, HandoverRow, META, META_ACCESS_VERSION, META_CLOCK, META_DEFAULTS,
+    TABLES, decode, encode,
 };
 use crate::state::usage::UsageDeltas;
 
@@ -82,8 +84,8 @@ pub(crate) struct Lent {
     pub(crate) pipeline: Pipeline,
 }
 
-/// The replies of apply. Replies to commands with a context are stored in `request` rows, so this is a stable
-/// format: append only.
+/// The replies of apply. Replies to commands with a context are stored in `request` rows, so this
+/// is a stable format: append only.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant, reason = "made once and consumed at once")]
 pub(crate) enum Reply {
@@ -95,7 +97,8 @@ pub(crate) enum Reply {
     Session(SessionId),
     /// See `TakeLoan`.
     Lent(Lent),
-    /// The lease in `TakeLoan` has no ids left, so the leader must choose another. This reply is not stored.
+    /// The lease in `TakeLoan` has no ids left, so the leader must choose another. This reply is
+    /// not stored.
     LeaseExhausted,
     /// See `CreateBucket`.
     Bucket(BucketInfo),
@@ -190,7 +193,11 @@ pub(crate) struct Current {
 /// Reading decoded rows.
 pub(crate) trait RowsExt: Rows {
     /// Returns the decoded row.
-    fn row<T: DeserializeOwned>(&self, table: Table, row_key: &[u8]) -> Result<Option<T>, StoreError> {
+    fn row<T: DeserializeOwned>(
+        &self,
+        table: Table,
+        row_key: &[u8],
+    ) -> Result<Option<T>, StoreError> {
         match self.get(table, row_key)? {
             Some(value) => decode(table, row_key, &value).map(Some),
             None => Ok(None),
@@ -223,8 +230,9 @@ pub(crate) trait RowsExt: Rows {
         fault.map_or(Ok(rows), Err)
     }
 
-    /// Calls `visit` for the readable rows of `[from, to)` until it breaks. Returns the keys of the damaged
-    /// rows. Fails if there are more than [`DAMAGED_PASSED_MAX`]. This is only for reads, never for apply.
+    /// Calls `visit` for the readable rows of `[from, to)` until it breaks. Returns the keys of the
+    /// damaged rows. Fails if there are more than [`DAMAGED_PASSED_MAX`]. This is only for reads,
+    /// never for apply.
     fn scan_readable(
         &self,
         table: Table,
@@ -236,13 +244,14 @@ pub(crate) trait RowsExt: Rows {
         let mut from = from.to_vec();
         loop {
             let mut fault = None;
-            let scanned = self.scan(table, &from, to, &mut |row_key, value| match visit(row_key, value) {
-                Ok(step) => step,
-                Err(error) => {
-                    fault = Some(error);
-                    ControlFlow::Break(())
-                }
-            });
+            let scanned =
+                self.scan(table, &from, to, &mut |row_key, value| match visit(row_key, value) {
+                    Ok(step) => step,
+                    Err(error) => {
+                        fault = Some(error);
+                        ControlFlow::Break(())
+                    }
+                });
             match scanned.and(fault.map_or(Ok(()), Err)) {
                 Ok(()) => return Ok(damaged),
                 Err(StoreError::Corrupt { table: at, row_key })
@@ -267,9 +276,14 @@ pub(crate) trait RowsExt: Rows {
         let mut rows: Vec<(Vec<u8>, T)> = Vec::new();
         let damaged = self.scan_readable(table, from, to, &mut |row_key, value| {
             rows.push((row_key.to_vec(), decode(table, row_key, value)?));
-            Ok(if rows.len() >= count_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            Ok(if rows.len() >= count_max {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
         })?;
-        let next = rows.last().filter(|_| rows.len() >= count_max).map(|(row_key, _)| after(row_key));
+        let next =
+            rows.last().filter(|_| rows.len() >= count_max).map(|(row_key, _)| after(row_key));
         Ok(Readable { rows, damaged, next })
     }
 
@@ -291,7 +305,8 @@ pub(crate) struct Txn<'a, 'b> {
     pub(crate) index: u64,
     /// Its time.
     pub(crate) now_ms: UnixMs,
-    /// The time from which a default retention counts. It is later than `now_ms` while the clock is behind.
+    /// The time from which a default retention counts. It is later than `now_ms` while the clock is
+    /// behind.
     pub(crate) retention_ms: UnixMs,
     /// The latest time of any command.
     order_ms: UnixMs,
@@ -317,7 +332,12 @@ impl Txn<'_, '_> {
         self.put_bytes(table, row_key, &encode(row))
     }
 
-    pub(crate) fn put_bytes(&mut self, table: Table, row_key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    pub(crate) fn put_bytes(
+        &mut self,
+        table: Table,
+        row_key: &[u8],
+        value: &[u8],
+    ) -> Result<(), StoreError> {
         self.rows_written += 1;
         self.batch.put(table, row_key, value)
     }
@@ -382,7 +402,8 @@ impl Rows for Txn<'_, '_> {
     }
 }
 
-/// OM's state machine. Its fields are copies of rows, and changes that `finish_batch` writes to rows.
+/// OM's state machine. Its fields are copies of rows, and changes that `finish_batch` writes to
+/// rows.
 #[derive(Default)]
 pub(crate) struct OmState {
     clock: ClockRow,
@@ -397,7 +418,10 @@ impl StateMachine for OmState {
 
     fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Reply, StoreError> {
         let (stamp, command) = Command::decode(entry.command).unwrap_or_else(|| {
-            panic!("command {} of the log was written by a newer version of this program", entry.index)
+            panic!(
+                "command {} of the log was written by a newer version of this program",
+                entry.index
+            )
         });
 
         let before = self.clock;
@@ -421,7 +445,11 @@ impl StateMachine for OmState {
             rows_written: 0,
         };
         let reply = run(&mut txn, command)?;
-        debug_assert!(txn.rows_written() <= COMMAND_ROWS_MAX, "{} rows by one command", txn.rows_written());
+        debug_assert!(
+            txn.rows_written() <= COMMAND_ROWS_MAX,
+            "{} rows by one command",
+            txn.rows_written()
+        );
         let Txn { current, usage, .. } = txn;
         self.current = current;
         self.usage.merge(usage);
@@ -461,7 +489,9 @@ fn run(txn: &mut Txn<'_, '_>, command: Command) -> Result<Reply, StoreError> {
         Command::EndLeases(body) => lease::end(txn, &body.leases),
         Command::DropLeases(body) => lease::drop_returned(txn, &body.leases),
         Command::TakeLoan(body) => in_session(txn, body.context, |txn| loan::take(txn, &body)),
-        Command::ReleaseBlocks(body) => in_session(txn, body.context, |txn| loan::release(txn, &body)),
+        Command::ReleaseBlocks(body) => {
+            in_session(txn, body.context, |txn| loan::release(txn, &body))
+        }
         Command::ExpireLoans(body) => loan::expire(txn, &body),
         Command::WorkOff(body) => work::work_off(txn, &body.row_key),
         Command::BeginHandover(body) => deletion::begin_handover(txn, &body),
@@ -472,14 +502,24 @@ fn run(txn: &mut Txn<'_, '_>, command: Command) -> Result<Reply, StoreError> {
         Command::ConfirmTime(_) => Ok(Reply::Done),
         Command::PutUser(body) => access::put_user(txn, body),
         Command::RetainAccessKeys(body) => access::retain(txn, &body.access_keys),
-        Command::CreateBucket(body) => in_session(txn, body.context, |txn| bucket::create(txn, body)),
-        Command::DeleteBucket(body) => in_session(txn, body.context, |txn| bucket::delete(txn, &body)),
+        Command::CreateBucket(body) => {
+            in_session(txn, body.context, |txn| bucket::create(txn, body))
+        }
+        Command::DeleteBucket(body) => {
+            in_session(txn, body.context, |txn| bucket::delete(txn, &body))
+        }
         Command::SetBucketVersioning(body) => {
             in_session(txn, body.context, |txn| bucket::set_versioning(txn, &body))
         }
-        Command::SetObjectLock(body) => in_session(txn, body.context, |txn| bucket::set_lock(txn, &body)),
-        Command::ChangeSettings(body) => in_session(txn, body.context, |txn| settings::change(txn, body)),
-        Command::PutBucketConfig(body) => in_session(txn, body.context, |txn| bucket_config::put(txn, body)),
+        Command::SetObjectLock(body) => {
+            in_session(txn, body.context, |txn| bucket::set_lock(txn, &body))
+        }
+        Command::ChangeSettings(body) => {
+            in_session(txn, body.context, |txn| settings::change(txn, body))
+        }
+        Command::PutBucketConfig(body) => {
+            in_session(txn, body.context, |txn| bucket_config::put(txn, body))
+        }
         Command::DeleteBucketConfig(body) => {
             in_session(txn, body.context, |txn| bucket_config::delete(txn, &body))
         }
@@ -490,19 +530,29 @@ fn run(txn: &mut Txn<'_, '_>, command: Command) -> Result<Reply, StoreError> {
         }
         Command::DeleteKeys(body) => in_session(txn, body.context, |txn| key::delete(txn, &body)),
         Command::CopyKey(body) => in_session(txn, body.context, |txn| copy::copy(txn, body)),
-        Command::CreateUpload(body) => in_session(txn, body.context, |txn| multipart::create(txn, body)),
+        Command::CreateUpload(body) => {
+            in_session(txn, body.context, |txn| multipart::create(txn, body))
+        }
         Command::CommitPart(body) => {
             let first = body.blocks.first().map(|entry| (body.upload, entry.block));
-            in_session_with_blocks(txn, body.context, first, |txn| multipart::commit_part(txn, body))
+            in_session_with_blocks(txn, body.context, first, |txn| {
+                multipart::commit_part(txn, body)
+            })
         }
-        Command::CompleteUpload(body) => in_session(txn, body.context, |txn| multipart::complete(txn, &body)),
-        Command::AbortUpload(body) => in_session(txn, body.context, |txn| multipart::abort(txn, &body)),
+        Command::CompleteUpload(body) => {
+            in_session(txn, body.context, |txn| multipart::complete(txn, &body))
+        }
+        Command::AbortUpload(body) => {
+            in_session(txn, body.context, |txn| multipart::abort(txn, &body))
+        }
         Command::NoteLifecycle(body) => lifecycle::note(txn, &body),
         Command::PauseLifecycle(body) => lifecycle::pause(txn, body),
         Command::MoveVersions(body) => settled(txn, |txn| lifecycle::move_versions(txn, &body)),
         Command::RetireContainer(body) => lease::retire(txn, body.container),
         Command::InitDefaults(body) => bucket::init_defaults(txn, body.replication),
-        Command::SetDefaultReplication(body) => settled(txn, |txn| bucket::set_replication(txn, body)),
+        Command::SetDefaultReplication(body) => {
+            settled(txn, |txn| bucket::set_replication(txn, body))
+        }
         Command::CreateVolume(body) => settled(txn, |txn| volume::create(txn, body)),
         Command::SetVolume(body) => settled(txn, |txn| volume::set(txn, body)),
         Command::DeleteVolume(body) => settled(txn, |txn| volume::delete(txn, &body)),

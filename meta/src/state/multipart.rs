@@ -6,9 +6,10 @@
 //!                  +--abort--> gone; parts through the queue
 //! ```
 //!
-//! The blocks of a part belong to the upload's write id as soon as the part is committed. So Complete
-//! rewrites no `block` row. It writes the block list and the version, and leaves the part rows to the queue.
-//! Complete, Abort and new parts are applied in the order of the log, so each race has one winner.
+//! The blocks of a part belong to the upload's write id as soon as the part is committed. So
+//! Complete rewrites no `block` row. It writes the block list and the version, and leaves the part
+//! rows to the queue. Complete, Abort and new parts are applied in the order of the log, so each
+//! race has one winner.
 //!
 //! Invariant: a completed upload accepts no parts, so a late part never changes the object.
 //!
@@ -26,27 +27,33 @@ use wire::ids::{BucketId, WriteId};
 use wire::limits::{PART_BYTES_MIN, PART_CHECKSUM_BYTES_MAX, PARTS_MAX};
 use wire::names::KeyName;
 use wire::om::{
-    AbortUpload, CommitPart, CompleteUpload, CompletedPart, CreateUpload, KeyCommitted, KeyHead, ListParts,
-    PartPage, PartRun, Rejection, UploadCompleted, VersionName,
+    AbortUpload, CommitPart, CompleteUpload, CompletedPart, CreateUpload, KeyCommitted, KeyHead,
+    ListParts, PartPage, PartRun, Rejection, UploadCompleted, VersionName,
 };
 
 use crate::command::{CountUploads, ExpireUploads};
 use crate::schema::{
-    KeyRest, KeyRow, KeyState, PART, PartRow, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER, UploadDoneRow, UploadRow,
-    Work, decode, part_row_key, upload_order_row_key, upload_row_key,
+    KeyRest, KeyRow, KeyState, PART, PartRow, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER, UploadDoneRow,
+    UploadRow, Work, decode, part_row_key, upload_order_row_key, upload_row_key,
 };
 use crate::state::checksum::{PartSums, combine, etag_of, value_of};
 use crate::state::key::Taken;
 use crate::state::version::{self, Cause};
 use crate::state::{
-    Bucket, Reply, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock, upload_usage, work,
+    Bucket, Reply, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock,
+    upload_usage, work,
 };
 
 /// Maximum number of completed uploads that one command forgets. Each takes two rows.
 pub(crate) const UPLOADS_EXPIRED_MAX: usize = 100;
 
 /// Returns an upload, in progress or completed.
-fn any(rows: &impl Rows, bucket: BucketId, key: &KeyName, upload: WriteId) -> Result<UploadRow, Stop> {
+fn any(
+    rows: &impl Rows,
+    bucket: BucketId,
+    key: &KeyName,
+    upload: WriteId,
+) -> Result<UploadRow, Stop> {
     let row = rows.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
     Ok(row.filter(|row| row.key == *key).ok_or(Rejection::NoSuchUpload)?)
 }
@@ -68,7 +75,8 @@ pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateUpload) -> Result<Rep
     lock::settings_of_new(&bucket, command.options.settings.clone(), txn.retention_ms)?;
     let upload = command.context.write_id();
 
-    // The objects of a bucket with all the keys that it may have can still be overwritten, by one upload each.
+    // The objects of a bucket with all the keys that it may have can still be overwritten, by one
+    // upload each.
     let is_exempt = bucket.quota.count.is_none() || is_sole_overwrite(txn, &bucket, &command.key)?;
     upload_usage::begin(txn, &bucket, upload, is_exempt)?;
 
@@ -92,7 +100,8 @@ pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateUpload) -> Result<Rep
 
 /// Whether a new upload would replace an object for which no other upload is in progress.
 fn is_sole_overwrite(rows: &impl Rows, bucket: &Bucket, key: &KeyName) -> Result<bool, StoreError> {
-    let [from, to] = [0, u64::MAX].map(|index| upload_order_row_key(bucket.id, key.as_bytes(), index));
+    let [from, to] =
+        [0, u64::MAX].map(|index| upload_order_row_key(bucket.id, key.as_bytes(), index));
     Ok(version::replaced(rows, bucket, key)?.is_some()
         && rows.seek(UPLOAD_ORDER, &from, Some(&to))?.is_none())
 }
@@ -100,7 +109,8 @@ fn is_sole_overwrite(rows: &impl Rows, bucket: &Bucket, key: &KeyName) -> Result
 /// Applies `CountUploads`.
 pub(crate) fn count_earlier(txn: &mut Txn<'_, '_>, command: &CountUploads) -> Result<Reply, Stop> {
     let mut counted = 0;
-    for (bucket, upload) in command.uploads.iter().copied().take(upload_usage::UPLOADS_COUNTED_MAX) {
+    for (bucket, upload) in command.uploads.iter().copied().take(upload_usage::UPLOADS_COUNTED_MAX)
+    {
         let row = txn.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
         if row.is_some_and(|row| row.completed.is_none())
             && let Some(bucket) = bucket::by_id(txn, bucket)?
@@ -141,7 +151,10 @@ pub(crate) fn commit_part(txn: &mut Txn<'_, '_>, command: CommitPart) -> Result<
     if let Some(old) = old {
         deletion::release_blocks(txn, command.upload, &old.blocks)?;
     }
-    Ok(Reply::Committed(KeyCommitted { version: txn.key_version(&bucket), modified_ms: txn.now_ms }))
+    Ok(Reply::Committed(KeyCommitted {
+        version: txn.key_version(&bucket),
+        modified_ms: txn.now_ms,
+    }))
 }
 
 pub(crate) fn complete(txn: &mut Txn<'_, '_>, command: &CompleteUpload) -> Result<Reply, Stop> {
@@ -171,9 +184,12 @@ pub(crate) fn complete(txn: &mut Txn<'_, '_>, command: &CompleteUpload) -> Resul
         etag: etag_of(sums.iter().map(|part| part.etag)),
         checksum: checksums.iter().find(|checksum| checksum.algorithm == wanted).cloned(),
         size,
-        version_name: bucket.is_versioning_enabled().then(|| VersionName::Id(version.at(txn.now_ms))),
+        version_name: bucket
+            .is_versioning_enabled()
+            .then(|| VersionName::Id(version.at(txn.now_ms))),
     };
-    let settings = lock::settings_of_new(&bucket, upload.options.settings.clone(), txn.retention_ms)?;
+    let settings =
+        lock::settings_of_new(&bucket, upload.options.settings.clone(), txn.retention_ms)?;
     upload_usage::end(txn, &bucket, command.upload)?;
     version::replace_current(
         txn,
@@ -216,10 +232,10 @@ pub(crate) fn complete(txn: &mut Txn<'_, '_>, command: &CompleteUpload) -> Resul
 
 /// Whether a Complete for a completed upload asks for the object that the upload became.
 ///
-/// A client that lost the first answer gets it again, even if the key was overwritten or deleted since. If it
-/// heard that the upload is gone, it would upload everything again and overwrite newer data. A different list
-/// of parts must not succeed, because it was not stored. The rows of the parts are gone by now, but the
-/// object's ETag is a digest of their ETags in order.
+/// A client that lost the first answer gets it again, even if the key was overwritten or deleted
+/// since. If it heard that the upload is gone, it would upload everything again and overwrite newer
+/// data. A different list of parts must not succeed, because it was not stored. The rows of the
+/// parts are gone by now, but the object's ETag is a digest of their ETags in order.
 fn is_repeat(command: &CompleteUpload, completed: &UploadCompleted) -> bool {
     let etags: Option<Vec<Etag>> = named_parts(&command.parts).map(|part| part.etag).collect();
     let denies = |known: &Checksum| {
@@ -233,8 +249,8 @@ fn is_repeat(command: &CompleteUpload, completed: &UploadCompleted) -> bool {
         && !completed.checksum.as_ref().is_some_and(denies)
 }
 
-/// Returns the parts that Complete names. A client that sent a part twice may name both ETags. The later one
-/// counts.
+/// Returns the parts that Complete names. A client that sent a part twice may name both ETags. The
+/// later one counts.
 fn named_parts(parts: &[CompletedPart]) -> impl Iterator<Item = &CompletedPart> {
     let next = parts.iter().skip(1).map(Some).chain([None]);
     parts
@@ -244,8 +260,8 @@ fn named_parts(parts: &[CompletedPart]) -> impl Iterator<Item = &CompletedPart> 
         .map(|(part, _)| part)
 }
 
-/// Marks the upload as completed. It is no longer listed and accepts no parts, but answers repeated calls for
-/// a while.
+/// Marks the upload as completed. It is no longer listed and accepts no parts, but answers repeated
+/// calls for a while.
 fn finish(
     txn: &mut Txn<'_, '_>,
     bucket: BucketId,
@@ -326,7 +342,11 @@ fn check_sizes(parts: &[(u32, PartRow)]) -> Result<(), Rejection> {
     }
 }
 
-fn check_expected(command: &CompleteUpload, size: u64, sums: &[PartSums<'_>]) -> Result<(), Rejection> {
+fn check_expected(
+    command: &CompleteUpload,
+    size: u64,
+    sums: &[PartSums<'_>],
+) -> Result<(), Rejection> {
     if let Some(declared) = command.expected_size.filter(|declared| *declared != size) {
         return Err(Rejection::SizeMismatch { declared, actual: size });
     }
@@ -350,8 +370,8 @@ fn printed(checksum: &Checksum, parts: usize) -> String {
     }
 }
 
-/// Returns the checksums that the object keeps: the one asked for, and CRC64NVME of all bytes if every part
-/// has one.
+/// Returns the checksums that the object keeps: the one asked for, and CRC64NVME of all bytes if
+/// every part has one.
 fn object_checksums(
     asked: Option<(ChecksumAlgorithm, ChecksumKind)>,
     sums: &[PartSums<'_>],
@@ -365,15 +385,20 @@ fn object_checksums(
     checksums
 }
 
-/// Returns the parts' checksums of the algorithm asked for, one after the other. Empty if one is missing or
-/// they take too much space.
-fn part_checksums(asked: Option<(ChecksumAlgorithm, ChecksumKind)>, sums: &[PartSums<'_>]) -> ByteBuf {
+/// Returns the parts' checksums of the algorithm asked for, one after the other. Empty if one is
+/// missing or they take too much space.
+fn part_checksums(
+    asked: Option<(ChecksumAlgorithm, ChecksumKind)>,
+    sums: &[PartSums<'_>],
+) -> ByteBuf {
     let values = asked.map(|(algorithm, _)| {
         let values: Option<Vec<&[u8]>> =
             sums.iter().map(|part| value_of(part.checksums, algorithm)).collect();
         values.unwrap_or_default().concat()
     });
-    ByteBuf::from(values.filter(|values| values.len() <= PART_CHECKSUM_BYTES_MAX).unwrap_or_default())
+    ByteBuf::from(
+        values.filter(|values| values.len() <= PART_CHECKSUM_BYTES_MAX).unwrap_or_default(),
+    )
 }
 
 /// Encodes part sizes as runs of equal sizes.
@@ -431,7 +456,10 @@ pub(crate) fn drop_upload(
 }
 
 /// Forgets completed uploads that are older than the leader's setting allows.
-pub(crate) fn expire_completed(txn: &mut Txn<'_, '_>, command: &ExpireUploads) -> Result<Reply, StoreError> {
+pub(crate) fn expire_completed(
+    txn: &mut Txn<'_, '_>,
+    command: &ExpireUploads,
+) -> Result<Reply, StoreError> {
     let mut expired = 0;
     for row_key in command.rows.iter().take(UPLOADS_EXPIRED_MAX) {
         let done = txn.row::<UploadDoneRow>(UPLOAD_DONE, row_key)?;
@@ -445,17 +473,20 @@ pub(crate) fn expire_completed(txn: &mut Txn<'_, '_>, command: &ExpireUploads) -
     Ok(Reply::Worked(expired))
 }
 
-pub(crate) fn list_parts(rows: &impl Rows, bucket: BucketId, request: &ListParts) -> Result<PartPage, Stop> {
+pub(crate) fn list_parts(
+    rows: &impl Rows,
+    bucket: BucketId,
+    request: &ListParts,
+) -> Result<PartPage, Stop> {
     let upload = get(rows, bucket, &request.key, request.upload)?;
     let from = part_row_key(request.upload, request.after.saturating_add(1));
     let end = end_of(&request.upload.to_row_key());
     let max = request.max as usize;
     let found = rows.rows::<PartRow>(PART, &from, Some(&end), max.saturating_add(1))?;
     let is_truncated = max > 0 && found.len() > max;
-    let parts = found
-        .into_iter()
-        .take(max)
-        .map(|(row_key, row)| row.info(row_key.last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes))));
+    let parts = found.into_iter().take(max).map(|(row_key, row)| {
+        row.info(row_key.last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes)))
+    });
     Ok(PartPage { parts: parts.collect(), upload: upload.info(request.upload), is_truncated })
 }
 

@@ -1,7 +1,8 @@
-//! Ozone's namespace for operators: buckets of any volume, links, quotas, and which keys are in a container.
+//! Ozone's namespace for operators: buckets of any volume, links, quotas, and which keys are in a
+//! container.
 //!
-//! Commands may be repeated. Creating what already exists with the same settings succeeds, and deleting what
-//! is gone is answered with `NoSuchBucket`.
+//! Commands may be repeated. Creating what already exists with the same settings succeeds, and
+//! deleting what is gone is answered with `NoSuchBucket`.
 //!
 //! Not here: volumes (see `volume`), what S3 does with buckets (see `bucket`).
 
@@ -12,19 +13,21 @@ use wire::ids::{BlockId, BucketId, ContainerId, LocalId, WriteId};
 use wire::names::{BucketName, KeyName, VolumeName};
 use wire::om::{BucketSettings, Rejection, UserId, UserInfo};
 use wire::operator::{
-    ContainerKey, ContainerKeys, CreateNamespaceBucket, DeleteNamespaceBucket, HiddenUsage, KeyOfBlock,
-    ListContainerKeys, ListNamespaceBuckets, NamespaceBucket, PAGE_MAX, Quota, SetBucketQuota,
+    ContainerKey, ContainerKeys, CreateNamespaceBucket, DeleteNamespaceBucket, HiddenUsage,
+    KeyOfBlock, ListContainerKeys, ListNamespaceBuckets, NamespaceBucket, PAGE_MAX, Quota,
+    SetBucketQuota,
 };
 
 use crate::schema::{
     ACCESS, ACCESS_USER, BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow,
-    BlockState, BucketRow, KEY, NULL_VERSION, UPLOAD, UPLOAD_ORDER, UserRow, VERSION, access_row_key,
-    bucket_of_row_key, bucket_row_key, corrupt, decode,
+    BlockState, BucketRow, KEY, NULL_VERSION, UPLOAD, UPLOAD_ORDER, UserRow, VERSION,
+    access_row_key, bucket_of_row_key, bucket_row_key, corrupt, decode,
 };
 use crate::state::usage::{self, bucket_usage_key};
 use crate::state::{Reply, RowsExt, Stop, Txn, after, bucket, end_of, listing, volume};
 
-/// Maximum number of further owners of a block that are shown. Any number of copies can share a block.
+/// Maximum number of further owners of a block that are shown. Any number of copies can share a
+/// block.
 const OWNERS_SHOWN_MAX: usize = 16;
 
 pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateNamespaceBucket) -> Result<Reply, Stop> {
@@ -42,7 +45,9 @@ pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateNamespaceBucket) -> R
     }
     if let Some(source) = &source {
         if quota != Quota::default() {
-            return Err(Rejection::Invalid("a link has no bounds: its source has".to_owned()).into());
+            return Err(
+                Rejection::Invalid("a link has no bounds: its source has".to_owned()).into()
+            );
         }
         bucket::check_link(txn, &volume, &name, source)?;
     }
@@ -71,8 +76,8 @@ fn user(rows: &impl Rows, id: UserId) -> Result<UserInfo, StoreError> {
     }))
 }
 
-/// Applies `SetBucketQuota`. For a link, it changes the bucket that the link leads to. If more is used than a
-/// new quota allows, only changes that use even more are refused.
+/// Applies `SetBucketQuota`. For a link, it changes the bucket that the link leads to. If more is
+/// used than a new quota allows, only changes that use even more are refused.
 pub(crate) fn set_quota(txn: &mut Txn<'_, '_>, command: SetBucketQuota) -> Result<Reply, Stop> {
     let (found, row) = bucket::resolve(txn, command.volume, command.name)?;
     let row_key = bucket_row_key(found.volume.as_str(), found.name.as_str());
@@ -80,14 +85,20 @@ pub(crate) fn set_quota(txn: &mut Txn<'_, '_>, command: SetBucketQuota) -> Resul
     Ok(Reply::Done)
 }
 
-pub(crate) fn delete(txn: &mut Txn<'_, '_>, command: &DeleteNamespaceBucket) -> Result<Reply, Stop> {
+pub(crate) fn delete(
+    txn: &mut Txn<'_, '_>,
+    command: &DeleteNamespaceBucket,
+) -> Result<Reply, Stop> {
     let row = bucket::row(txn, &command.volume, &command.name)?.ok_or(Rejection::NoSuchBucket)?;
     bucket::remove(txn, &command.volume, &command.name, &row)
 }
 
-/// Answers `ListNamespaceBuckets`. A link shows the quota and usage of its source, or none if the source is
-/// gone.
-pub(crate) fn list(rows: &impl Rows, request: &ListNamespaceBuckets) -> Result<Vec<NamespaceBucket>, Stop> {
+/// Answers `ListNamespaceBuckets`. A link shows the quota and usage of its source, or none if the
+/// source is gone.
+pub(crate) fn list(
+    rows: &impl Rows,
+    request: &ListNamespaceBuckets,
+) -> Result<Vec<NamespaceBucket>, Stop> {
     if !volume::exists(rows, &request.volume)? {
         return Err(Rejection::NoSuchVolume.into());
     }
@@ -96,7 +107,8 @@ pub(crate) fn list(rows: &impl Rows, request: &ListNamespaceBuckets) -> Result<V
         "" => prefix.clone(),
         name => after(&bucket_row_key(request.volume.as_str(), name)),
     };
-    let found = rows.rows::<BucketRow>(BUCKET, &from, Some(&end_of(&prefix)), request.max as usize)?;
+    let found =
+        rows.rows::<BucketRow>(BUCKET, &from, Some(&end_of(&prefix)), request.max as usize)?;
     let mut buckets = Vec::with_capacity(found.len());
     for (row_key, row) in found {
         let (_, name) = bucket_of_row_key(&row_key).ok_or_else(|| corrupt(BUCKET, &row_key))?;
@@ -138,8 +150,8 @@ fn shown(
     })
 }
 
-/// Answers `ListContainerKeys` from a range of the `block` table. All shown owners of a block are on one
-/// page.
+/// Answers `ListContainerKeys` from a range of the `block` table. All shown owners of a block are
+/// on one page.
 pub(crate) fn container_keys(
     rows: &impl Rows,
     request: &ListContainerKeys,
@@ -251,15 +263,19 @@ fn show_block(
     if row.references > 1 {
         let prefix = BlockId { container, local }.to_row_key();
         let end = end_of(&prefix);
-        for (row_key, other) in rows.rows::<BlockRefRow>(BLOCK_REF, &prefix, Some(&end), OWNERS_SHOWN_MAX)? {
-            let write_id = row_key.last_chunk().copied().map(WriteId::from_row_key).unwrap_or_default();
+        for (row_key, other) in
+            rows.rows::<BlockRefRow>(BLOCK_REF, &prefix, Some(&end), OWNERS_SHOWN_MAX)?
+        {
+            let write_id =
+                row_key.last_chunk().copied().map(WriteId::from_row_key).unwrap_or_default();
             out.push(shown(write_id, name_of(rows, other.bucket)?, Some(other.key)));
         }
     }
     Ok(())
 }
 
-/// Returns `BUCKET` for a bucket of volume `s3v`, and `VOLUME/BUCKET` for any other. None if it is gone.
+/// Returns `BUCKET` for a bucket of volume `s3v`, and `VOLUME/BUCKET` for any other. None if it is
+/// gone.
 fn name_of(rows: &impl Rows, bucket: BucketId) -> Result<Option<String>, StoreError> {
     let row_key = rows.get(BUCKET_ID, &bucket.to_be_bytes())?;
     let found = row_key.as_deref().and_then(bucket_of_row_key);

@@ -1,9 +1,9 @@
 //! Raises counts of changes when a backup is restored.
 //!
-//! Gateways cache buckets, users and access keys, each with the count of changes at which they read it. A backup has
-//! smaller counts, so later changes could reach a cached count with other content. Therefore a restore raises the counts
-//! to the current time in milliseconds. This is above all earlier counts, because there is less than one change per
-//! millisecond.
+//! Gateways cache buckets, users and access keys, each with the count of changes at which they read
+//! it. A backup has smaller counts, so later changes could reach a cached count with other content.
+//! Therefore a restore raises the counts to the current time in milliseconds. This is above all
+//! earlier counts, because there is less than one change per millisecond.
 //!
 //! Invariant: this runs before the restored replica has peers, so all replicas get the same rows.
 
@@ -23,15 +23,19 @@ pub(crate) fn raise_counts(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result
     let access_version = raised(access_version);
     batch.put(META, META_ACCESS_VERSION, &encode(&access_version))?;
     let prefix = access_row_key(ACCESS_USER, "");
-    for (row_key, row) in batch.rows::<UserRow>(ACCESS, &prefix, Some(&end_of(&prefix)), usize::MAX)? {
+    for (row_key, row) in
+        batch.rows::<UserRow>(ACCESS, &prefix, Some(&end_of(&prefix)), usize::MAX)?
+    {
         batch.put(ACCESS, &row_key, &encode(&UserRow { access_version, ..row }))?;
     }
     let prefix = access_row_key(ACCESS_KEY, "");
-    for (row_key, row) in batch.rows::<AccessKeyRow>(ACCESS, &prefix, Some(&end_of(&prefix)), usize::MAX)? {
+    for (row_key, row) in
+        batch.rows::<AccessKeyRow>(ACCESS, &prefix, Some(&end_of(&prefix)), usize::MAX)?
+    {
         batch.put(ACCESS, &row_key, &encode(&AccessKeyRow { access_version, ..row }))?;
     }
-    // Each bucket's version is the sum of its own count and this one. The first leader of a cluster writes the row before
-    // there are buckets.
+    // Each bucket's version is the sum of its own count and this one. The first leader of a cluster
+    // writes the row before there are buckets.
     if batch.contains(META, META_DEFAULTS)? {
         defaults.version = raised(defaults.version);
         batch.put(META, META_DEFAULTS, &encode(&defaults))?;

@@ -1,12 +1,13 @@
-//! Sessions of gateways. Each command of a session takes effect once, and a repeat gets the same reply.
+//! Sessions of gateways. Each command of a session takes effect once, and a repeat gets the same
+//! reply.
 //!
-//! The reply to a command is stored in a `request` row until the session acknowledges it. Replies are dropped
-//! in steps, when enough of them are acknowledged. So a command writes one row and drops one on average, and
-//! the session's row is written once per step. Commands below the acknowledged number are refused, because
-//! nobody waits for their reply any more.
+//! The reply to a command is stored in a `request` row until the session acknowledges it. Replies
+//! are dropped in steps, when enough of them are acknowledged. So a command writes one row and
+//! drops one on average, and the session's row is written once per step. Commands below the
+//! acknowledged number are refused, because nobody waits for their reply any more.
 //!
-//! One command ends a session and makes OM refuse all its later commits. The queue then takes the loans back
-//! piece by piece.
+//! One command ends a session and makes OM refuse all its later commits. The queue then takes the
+//! loans back piece by piece.
 //!
 //! Not here: when a session is silent for too long (leader memory, see `worker`).
 
@@ -20,8 +21,8 @@ use crate::command::OpenSession;
 use crate::schema::{BLOCK, BlockRow, REQUEST, SESSION, SESSION_NONCE, SessionRow, Work, pair};
 use crate::state::{Reply, RowsExt, Stop, Txn, settled, work};
 
-/// Replies are dropped when this many are acknowledged, so that the session's row is written only once per
-/// step.
+/// Replies are dropped when this many are acknowledged, so that the session's row is written only
+/// once per step.
 const ACKNOWLEDGE_STEP: u64 = 64;
 /// Maximum number of replies that one command drops. This is its share of `COMMAND_ROWS_MAX`.
 const REPLIES_DROPPED_MAX: usize = 80;
@@ -29,7 +30,9 @@ const REPLIES_DROPPED_MAX: usize = 80;
 /// Opens a session, or returns the one that was opened with this nonce.
 pub(crate) fn open(txn: &mut Txn<'_, '_>, command: OpenSession) -> Result<Reply, StoreError> {
     let same = match txn.row::<SessionId>(SESSION_NONCE, &command.nonce)? {
-        Some(session) => txn.row::<SessionRow>(SESSION, &session.to_be_bytes())?.map(|row| (session, row)),
+        Some(session) => {
+            txn.row::<SessionRow>(SESSION, &session.to_be_bytes())?.map(|row| (session, row))
+        }
         None => None,
     };
     if let Some((session, _)) = same.filter(|(_, row)| !row.is_ended) {
@@ -48,8 +51,8 @@ pub(crate) fn open(txn: &mut Txn<'_, '_>, command: OpenSession) -> Result<Reply,
     Ok(Reply::Session(session))
 }
 
-/// Deletes the last rows of an ended session. The nonce may belong to a newer session by now, and is then
-/// kept.
+/// Deletes the last rows of an ended session. The nonce may belong to a newer session by now, and
+/// is then kept.
 pub(crate) fn forget(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<(), StoreError> {
     if let Some(row) = txn.row::<SessionRow>(SESSION, &session.to_be_bytes())?
         && txn.row::<SessionId>(SESSION_NONCE, &row.nonce)? == Some(session)
@@ -85,8 +88,8 @@ pub(crate) fn in_session(
     in_session_with_blocks(txn, context, None, run)
 }
 
-/// Like [`in_session`], for a command that commits blocks. If the session and the reply are gone, the row of
-/// the first block still shows whether the command succeeded.
+/// Like [`in_session`], for a command that commits blocks. If the session and the reply are gone,
+/// the row of the first block still shows whether the command succeeded.
 pub(crate) fn in_session_with_blocks(
     txn: &mut Txn<'_, '_>,
     context: WriteContext,
@@ -102,7 +105,9 @@ pub(crate) fn in_session_with_blocks(
     let refused = match txn.row::<SessionRow>(SESSION, &context.session.to_be_bytes())? {
         None if wire::planted::loan_outlives_session() => None,
         None => Some(Rejection::SessionEnded),
-        Some(row) if row.is_ended && !wire::planted::loan_outlives_session() => Some(Rejection::SessionEnded),
+        Some(row) if row.is_ended && !wire::planted::loan_outlives_session() => {
+            Some(Rejection::SessionEnded)
+        }
         Some(row) if context.sequence < row.low_water => Some(Rejection::Forgotten),
         Some(row) => {
             drop_replies(txn, context, row)?;
@@ -136,7 +141,11 @@ pub(crate) fn earlier_success(
     }))
 }
 
-fn drop_replies(txn: &mut Txn<'_, '_>, context: WriteContext, row: SessionRow) -> Result<(), StoreError> {
+fn drop_replies(
+    txn: &mut Txn<'_, '_>,
+    context: WriteContext,
+    row: SessionRow,
+) -> Result<(), StoreError> {
     // A command cannot acknowledge itself.
     let acknowledged = context.acknowledged.min(context.sequence);
     if acknowledged < row.low_water + ACKNOWLEDGE_STEP {

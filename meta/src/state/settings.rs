@@ -14,7 +14,9 @@ pub(crate) fn change(txn: &mut Txn<'_, '_>, command: ChangeSettings) -> Result<R
         return Err(Rejection::ObjectChanged.into());
     }
     let settings = &mut row.rest.state.settings;
-    if bucket.lock.is_none() && !matches!(command.change, SettingsChange::Tags(_) | SettingsChange::Acl(_)) {
+    if bucket.lock.is_none()
+        && !matches!(command.change, SettingsChange::Tags(_) | SettingsChange::Acl(_))
+    {
         return Err(Rejection::NoObjectLock.into());
     }
     match command.change {

@@ -1,9 +1,11 @@
 //! The time of a command (docs/design/0020-time.md).
 //!
-//! It is the proposer's wall clock, but not below a floor. Only times that the leader believed raise the floor. So
-//! a clock that was ahead leaves no trace in later dates, and a clock in 1970 makes no object that has already expired.
+//! It is the proposer's wall clock, but not below a floor. Only times that the leader believed
+//! raise the floor. So a clock that was ahead leaves no trace in later dates, and a clock in 1970
+//! makes no object that has already expired.
 //!
-//! Invariant: the time that orders versions never goes back, even when an operator resets the floor.
+//! Invariant: the time that orders versions never goes back, even when an operator resets the
+//! floor.
 //!
 //! Not here: which times the leader believes (see `lock_clock`).
 
@@ -22,7 +24,9 @@ impl ClockRow {
     pub(crate) const fn times(self) -> Times {
         match self {
             // Earlier versions took any time, so theirs is no floor.
-            Self::Latest(latest_ms) => Times { order_ms: latest_ms, floor_ms: 0, seen_ms: latest_ms },
+            Self::Latest(latest_ms) => {
+                Times { order_ms: latest_ms, floor_ms: 0, seen_ms: latest_ms }
+            }
             Self::Times(times) => times,
         }
     }
@@ -37,11 +41,17 @@ impl ClockRow {
         };
 
         let floor_ms = floor_ms.max(floors.time_ms);
-        // The floor lags by every downtime that nobody has confirmed. While the clock is known to be far behind, the
-        // latest date counts, or a new retention could be over as soon as the clock is right.
+        // The floor lags by every downtime that nobody has confirmed. While the clock is known to
+        // be far behind, the latest date counts, or a new retention could be over as soon as the
+        // clock is right.
         let is_far_behind = floors.retention_ms > 0 && floors.time_ms >= floors.retention_ms;
-        let now_ms = stamp.wall_ms.max(if is_far_behind { floor_ms.max(seen_ms) } else { floor_ms });
-        *self = Self::Times(Times { order_ms: order_ms.max(now_ms), floor_ms, seen_ms: seen_ms.max(now_ms) });
+        let now_ms =
+            stamp.wall_ms.max(if is_far_behind { floor_ms.max(seen_ms) } else { floor_ms });
+        *self = Self::Times(Times {
+            order_ms: order_ms.max(now_ms),
+            floor_ms,
+            seen_ms: seen_ms.max(now_ms),
+        });
         now_ms
     }
 
@@ -51,7 +61,8 @@ impl ClockRow {
     }
 }
 
-/// Says which rows have waited long enough. The index covers rows that a wrong clock dated in the future.
+/// Says which rows have waited long enough. The index covers rows that a wrong clock dated in the
+/// future.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cutoff {
     /// The rows that are dated before this time.
@@ -66,7 +77,8 @@ impl Cutoff {
         Self { before_ms, until_index: 0 }
     }
 
-    /// Whether it covers a row of this date. `row_key` begins with the Raft index at which the row was written.
+    /// Whether it covers a row of this date. `row_key` begins with the Raft index at which the row
+    /// was written.
     pub(crate) fn covers(self, row_key: &[u8], time_ms: UnixMs) -> bool {
         let index = row_key.first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
         time_ms < self.before_ms || index.is_some_and(|index| index <= self.until_index)

@@ -1,7 +1,8 @@
 //! What unfinished uploads count for quotas: one key each, and the bytes of their parts.
 //!
-//! Each upload has a row in `usage` with its share of the counters, so that its end need not read its parts. Earlier
-//! versions did not count uploads. Theirs have no such row and follow the old rules until the leader has them counted.
+//! Each upload has a row in `usage` with its share of the counters, so that its end need not read
+//! its parts. Earlier versions did not count uploads. Theirs have no such row and follow the old
+//! rules until the leader has them counted.
 //!
 //! Invariant: the upload counters of a bucket are the sum of the rows of its uploads.
 //!
@@ -64,7 +65,11 @@ pub(super) fn replace_part(
 }
 
 /// Takes an upload that is completed or aborted out of the counters.
-pub(super) fn end(txn: &mut Txn<'_, '_>, bucket: &Bucket, upload: WriteId) -> Result<(), StoreError> {
+pub(super) fn end(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    upload: WriteId,
+) -> Result<(), StoreError> {
     let row_key = upload_usage_key(upload);
     if let Some(share) = txn.row::<UsageRow>(USAGE, &row_key)? {
         txn.delete(USAGE, &row_key)?;
@@ -80,8 +85,13 @@ pub(super) fn end_all(txn: &mut Txn<'_, '_>, bucket: &Bucket) -> Result<(), Stor
     Ok(())
 }
 
-/// Counts an upload that an earlier version began, even beyond a quota. Returns false if it was counted before.
-pub(super) fn adopt(txn: &mut Txn<'_, '_>, bucket: &Bucket, upload: WriteId) -> Result<bool, StoreError> {
+/// Counts an upload that an earlier version began, even beyond a quota. Returns false if it was
+/// counted before.
+pub(super) fn adopt(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    upload: WriteId,
+) -> Result<bool, StoreError> {
     let row_key = upload_usage_key(upload);
     if txn.contains(USAGE, &row_key)? {
         return Ok(false);

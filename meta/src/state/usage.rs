@@ -1,12 +1,12 @@
 //! Counters of buckets and volumes, written once per apply batch.
 //!
-//! Otherwise every command would rewrite the counters of a busy bucket. The changes of a batch are kept in
-//! memory, and reach their rows in the same transaction as the commands that caused them.
+//! Otherwise every command would rewrite the counters of a busy bucket. The changes of a batch are
+//! kept in memory, and reach their rows in the same transaction as the commands that caused them.
 //!
 //! A row with only zeros is deleted, so that deleted buckets and volumes leave nothing behind.
 //!
-//! Quotas are checked against the rows and the changes in memory together, so that the result does not depend
-//! on how commands are grouped into batches.
+//! Quotas are checked against the rows and the changes in memory together, so that the result does
+//! not depend on how commands are grouped into batches.
 //!
 //! Not here: the quotas themselves (in the rows of buckets and volumes).
 
@@ -68,9 +68,13 @@ pub(crate) fn read(rows: &impl Rows, row_key: &[u8]) -> Result<UsageRow, StoreEr
     Ok(rows.row(USAGE, row_key)?.unwrap_or_default())
 }
 
-/// Refuses a change that would exceed a quota of the bucket or its volume. A command that adds neither keys
-/// nor bytes in all always passes, such as the one that makes an object of an upload.
-pub(crate) fn check_quota(txn: &Txn<'_, '_>, bucket: &Bucket, mut delta: UsageRow) -> Result<(), Stop> {
+/// Refuses a change that would exceed a quota of the bucket or its volume. A command that adds
+/// neither keys nor bytes in all always passes, such as the one that makes an object of an upload.
+pub(crate) fn check_quota(
+    txn: &Txn<'_, '_>,
+    bucket: &Bucket,
+    mut delta: UsageRow,
+) -> Result<(), Stop> {
     if !txn.usage.deltas.is_empty() {
         delta.add(&txn.usage.of(&bucket_usage_key(bucket.id)));
     }
@@ -91,13 +95,31 @@ pub(crate) fn check_bounds(
     if bucket.quota != Quota::default() {
         let of = || format!("bucket {}", bucket.name);
         let now = current(&bucket_usage_key(bucket.id))?;
-        check_bound(of, QuotaUnit::Bytes, bucket.quota.bytes, now.charged_bytes(), delta.charged_bytes())?;
-        check_bound(of, QuotaUnit::Keys, bucket.quota.count, now.charged_keys(), delta.charged_keys())?;
+        check_bound(
+            of,
+            QuotaUnit::Bytes,
+            bucket.quota.bytes,
+            now.charged_bytes(),
+            delta.charged_bytes(),
+        )?;
+        check_bound(
+            of,
+            QuotaUnit::Keys,
+            bucket.quota.count,
+            now.charged_keys(),
+            delta.charged_keys(),
+        )?;
     }
     if volume_bytes.is_some() {
         let now = current(&volume_usage_key(bucket.volume.as_str()))?;
         let of = || format!("volume {}", bucket.volume);
-        check_bound(of, QuotaUnit::Bytes, volume_bytes, now.charged_bytes(), delta.charged_bytes())?;
+        check_bound(
+            of,
+            QuotaUnit::Bytes,
+            volume_bytes,
+            now.charged_bytes(),
+            delta.charged_bytes(),
+        )?;
     }
     Ok(())
 }
@@ -125,7 +147,11 @@ fn check_bound(
     }
 }
 
-fn add_to_row(batch: &mut WriteBatch<'_>, row_key: &[u8], delta: &UsageRow) -> Result<(), StoreError> {
+fn add_to_row(
+    batch: &mut WriteBatch<'_>,
+    row_key: &[u8],
+    delta: &UsageRow,
+) -> Result<(), StoreError> {
     let mut row: UsageRow = match batch.get(USAGE, row_key)? {
         Some(value) => decode(USAGE, row_key, &value)?,
         None => UsageRow::default(),
@@ -137,8 +163,8 @@ fn add_to_row(batch: &mut WriteBatch<'_>, row_key: &[u8], delta: &UsageRow) -> R
     batch.put(USAGE, row_key, &encode(&row))
 }
 
-/// Ignores the error of a damaged row of counters or of the clock, and logs it. The row stays damaged, but
-/// commands on keys continue to work.
+/// Ignores the error of a damaged row of counters or of the clock, and logs it. The row stays
+/// damaged, but commands on keys continue to work.
 pub(crate) fn unless_damaged(outcome: Result<(), StoreError>) -> Result<(), StoreError> {
     match outcome {
         Err(error @ StoreError::Corrupt { .. }) => {

@@ -7,17 +7,20 @@
 //!   remove M            version: v2 v1      the newest object is visible again: key: v3
 //! ```
 //!
-//! `key` holds only the visible object of each key, so listings read nothing else. All other versions are in `version`.
+//! `key` holds only the visible object of each key, so listings read nothing else. All other
+//! versions are in `version`.
 //!
 //! Invariants:
-//! * The version in `key` is newer than those in `version`. Without one in `key`, the newest in `version` is a delete
-//!   marker.
-//! * At most one version of a key has the id `null`. If it is in `version`, `null_version` says where.
+//! * The version in `key` is newer than those in `version`. Without one in `key`, the newest in
+//!   `version` is a delete marker.
+//! * At most one version of a key has the id `null`. If it is in `version`, `null_version` says
+//!   where.
 //! * A readable object version disappears only through [`GivenUp`], which asks the object lock.
-//! * Several versions of one key may have the data of one write. `shared_write` counts them, and the last one releases it.
+//! * Several versions of one key may have the data of one write. `shared_write` counts them, and
+//!   the last one releases it.
 //!
-//! Not here: how a new version is built (see `key`, `copy`, `multipart`), what locks allow (see `lock`), how data is
-//! released (see `deletion`).
+//! Not here: how a new version is built (see `key`, `copy`, `multipart`), what locks allow (see
+//! `lock`), how data is released (see `deletion`).
 
 use std::ops::ControlFlow;
 
@@ -25,11 +28,13 @@ use consensus::{Rows, StoreError};
 use wire::clock::UnixMs;
 use wire::ids::{BlockId, BucketId, VersionId, VersionOrder, WriteId};
 use wire::names::KeyName;
-use wire::om::{DeleteMarker, DeletedVersion, Rejection, UserId, VersionName, Versioning, WriteCondition};
+use wire::om::{
+    DeleteMarker, DeletedVersion, Rejection, UserId, VersionName, Versioning, WriteCondition,
+};
 
 use crate::schema::{
-    Data, KEY, KeyRow, NULL_VERSION, SHARED_WRITE, UsageRow, VERSION, VersionRow, VersionUsage, corrupt,
-    key_row_key, version_order_of, version_row_key, versions_prefix,
+    Data, KEY, KeyRow, NULL_VERSION, SHARED_WRITE, UsageRow, VERSION, VersionRow, VersionUsage,
+    corrupt, key_row_key, version_order_of, version_row_key, versions_prefix,
 };
 use crate::state::{Bucket, RowsExt, Stop, Txn, condition, deletion, end_of, lock, usage};
 
@@ -180,7 +185,11 @@ impl GivenUp {
 }
 
 /// Notes that a version has the data of `write_id` no longer. Returns whether it was the last one.
-fn release_write(txn: &mut Txn<'_, '_>, bucket: &Bucket, write_id: WriteId) -> Result<bool, StoreError> {
+fn release_write(
+    txn: &mut Txn<'_, '_>,
+    bucket: &Bucket,
+    write_id: WriteId,
+) -> Result<bool, StoreError> {
     if bucket.versioning.is_none() {
         return Ok(true);
     }
@@ -203,11 +212,11 @@ pub(crate) fn share_write(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<()
     txn.put(SHARED_WRITE, &row_key, &(count + 1))
 }
 
-/// Replaces the current version of a key with the one that `build` returns, or deletes the key if `build` returns
-/// none. Returns the delete marker that was added, if any.
+/// Replaces the current version of a key with the one that `build` returns, or deletes the key if
+/// `build` returns none. Returns the delete marker that was added, if any.
 ///
-/// `build` runs after the condition was checked. A deletion that is refused has written nothing, so DeleteKeys
-/// can continue with its other keys.
+/// `build` runs after the condition was checked. A deletion that is refused has written nothing, so
+/// DeleteKeys can continue with its other keys.
 pub(crate) fn replace_current(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -245,7 +254,8 @@ fn replace_only(
     }
     count(txn, bucket, delta)?;
     // A copy onto itself keeps its data.
-    let is_kept = |old: &KeyRow| new.as_ref().is_some_and(|new| new.rest.write_id == old.rest.write_id);
+    let is_kept =
+        |old: &KeyRow| new.as_ref().is_some_and(|new| new.rest.write_id == old.rest.write_id);
     let is_there = old.is_some();
     let given_up = match old.filter(|old| !is_kept(old)) {
         Some(old) => Some(GivenUp::check(old, txn.now_ms, false)?),
@@ -271,7 +281,8 @@ enum NewVersion {
     Marker { by: UserId },
 }
 
-/// Adds the latest version of a key. `old` is the visible object. Returns the name of the new version.
+/// Adds the latest version of a key. `old` is the visible object. Returns the name of the new
+/// version.
 fn add_version(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -283,10 +294,13 @@ fn add_version(
     let row_key = key_row_key(bucket.id, key.as_bytes());
     let was_visible = old.is_some();
     let mut delta = old.as_ref().map(|old| current_usage(old, -1)).unwrap_or_default();
-    // While versioning is suspended, the new version gets the id `null` and replaces the version that has it.
+    // While versioning is suspended, the new version gets the id `null` and replaces the version
+    // that has it.
     let (old, null) = match old {
         _ if versioning.is_enabled => (old, None),
-        Some(old) if old.head.version.is_none() => (None, Some((Place::Current, VersionRow::Object(old)))),
+        Some(old) if old.head.version.is_none() => {
+            (None, Some((Place::Current, VersionRow::Object(old))))
+        }
         old => (old, find(txn, bucket.id, key, VersionName::Null)?),
     };
     let (place, null) = null.unzip();
@@ -328,7 +342,13 @@ fn add_version(
             };
             let name = marker.name();
             delta.add(&marker_usage(1));
-            put_noncurrent(txn, bucket.id, key, version.at(txn.now_ms), VersionRow::Marker(marker))?;
+            put_noncurrent(
+                txn,
+                bucket.id,
+                key,
+                version.at(txn.now_ms),
+                VersionRow::Marker(marker),
+            )?;
             name
         }
     };
@@ -361,8 +381,8 @@ pub(crate) fn find_if(
     Ok(Some((place, row)))
 }
 
-/// Deletes a version for good, but keeps the blocks `kept`. Returns its name if it was a delete marker. It is no error if
-/// it does not exist.
+/// Deletes a version for good, but keeps the blocks `kept`. Returns its name if it was a delete
+/// marker. It is no error if it does not exist.
 pub(crate) fn remove(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -371,7 +391,9 @@ pub(crate) fn remove(
     condition: WriteCondition,
     kept: &[BlockId],
 ) -> Result<Option<VersionName>, Stop> {
-    let Some((place, row)) = find_if(txn, bucket, key, version.name, condition)? else { return Ok(None) };
+    let Some((place, row)) = find_if(txn, bucket, key, version.name, condition)? else {
+        return Ok(None);
+    };
     let (delta, given_up, marker) = match row {
         VersionRow::Marker(marker) => (marker_usage(-1), None, Some(marker.name())),
         VersionRow::Object(mut row) => {
@@ -402,11 +424,12 @@ pub(crate) fn remove(
     Ok(marker)
 }
 
-/// Maximum number of delete markers that are passed over to count newer objects. A version below more of them stays until a
-/// rule has removed some of the markers.
+/// Maximum number of delete markers that are passed over to count newer objects. A version below
+/// more of them stays until a rule has removed some of the markers.
 const MARKERS_PASSED_MAX: u32 = 256;
 
-/// Whether a version is not the newest one, and at least `wanted` newer objects are not current either.
+/// Whether a version is not the newest one, and at least `wanted` newer objects are not current
+/// either.
 fn is_surplus(
     rows: &impl Rows,
     bucket: &Bucket,
@@ -419,8 +442,10 @@ fn is_surplus(
     if !has_current && latest_noncurrent(rows, bucket.id, key)? == Some(order) {
         return Ok(false);
     }
-    let (first, end) =
-        (versions_prefix(bucket.id, key.as_bytes()), version_row_key(bucket.id, key.as_bytes(), order));
+    let (first, end) = (
+        versions_prefix(bucket.id, key.as_bytes()),
+        version_row_key(bucket.id, key.as_bytes(), order),
+    );
     let (mut objects, mut markers, mut damage) = (0, 0, None);
     if wanted > 0 {
         rows.scan(VERSION, &first, Some(&end), &mut |row_key, value| {
@@ -439,7 +464,10 @@ fn is_surplus(
 /// Makes the newest version of a key visible if it is an object and no other one is visible.
 fn uncover(txn: &mut Txn<'_, '_>, bucket: &Bucket, key: &KeyName) -> Result<(), Stop> {
     let row_key = key_row_key(bucket.id, key.as_bytes());
-    if bucket.versioning.is_none() || txn.contains(KEY, &row_key)? || wire::planted::marker_removal_hides() {
+    if bucket.versioning.is_none()
+        || txn.contains(KEY, &row_key)?
+        || wire::planted::marker_removal_hides()
+    {
         return Ok(());
     }
     let Some((order, row)) = newest_noncurrent(txn, bucket.id, key)? else { return Ok(()) };
@@ -452,8 +480,8 @@ fn uncover(txn: &mut Txn<'_, '_>, bucket: &Bucket, key: &KeyName) -> Result<(), 
     count(txn, bucket, delta)
 }
 
-/// Drops unreadable versions: the visible one if `has_current`, and those at the places `noncurrent`. `delta` changes
-/// the counters. The caller releases their data.
+/// Drops unreadable versions: the visible one if `has_current`, and those at the places
+/// `noncurrent`. `delta` changes the counters. The caller releases their data.
 pub(crate) fn drop_unreadable(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
@@ -553,5 +581,8 @@ fn noncurrent_usage(row: &KeyRow, times: i64) -> UsageRow {
 }
 
 fn marker_usage(times: i64) -> UsageRow {
-    UsageRow { versions: VersionUsage { markers: times, ..VersionUsage::default() }, ..UsageRow::default() }
+    UsageRow {
+        versions: VersionUsage { markers: times, ..VersionUsage::default() },
+        ..UsageRow::default()
+    }
 }

@@ -1,7 +1,8 @@
 //! ListVersions: all versions of all keys, by key, then the newest first.
 //!
-//! The visible objects are in `key`, all other versions in `version`. A page merges both, reading a few rows of each at a
-//! time. As in other listings, rows under a common prefix are skipped, so a page costs what it returns.
+//! The visible objects are in `key`, all other versions in `version`. A page merges both, reading a
+//! few rows of each at a time. As in other listings, rows under a common prefix are skipped, so a
+//! page costs what it returns.
 //!
 //! Not here: S3's markers (the gateway).
 
@@ -59,7 +60,11 @@ impl<R: Rows> Cursor<'_, R> {
             if count == *step {
                 *from = after(row_key);
             }
-            if count == *step || fault.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if count == *step || fault.is_some() {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
         })?;
         self.is_over = count < self.step;
         self.step = (2 * self.step).min(ROWS_MAX);
@@ -85,7 +90,10 @@ fn version_of(
     value: &[u8],
 ) -> Result<(Vec<u8>, VersionHead), StoreError> {
     if table == KEY {
-        return Ok((row_key[base..].to_vec(), VersionHead::Object(KeyRow::decode_head(row_key, value)?)));
+        return Ok((
+            row_key[base..].to_vec(),
+            VersionHead::Object(KeyRow::decode_head(row_key, value)?),
+        ));
     }
     let name = unescaped(&row_key[base..]).ok_or_else(|| corrupt(VERSION, row_key))?;
     Ok((name, decode(VERSION, row_key, value)?))
@@ -107,7 +115,9 @@ fn start(rows: &impl Rows, bucket: &Bucket, request: &ListVersions) -> Result<St
         noncurrent: escaped(&base, &first),
         begun: None,
     };
-    let Some(name) = request.version_after.filter(|_| !key.is_empty()) else { return Ok(behind_key) };
+    let Some(name) = request.version_after.filter(|_| !key.is_empty()) else {
+        return Ok(behind_key);
+    };
     let Ok(key_name) = KeyName::from_bytes(key) else { return Ok(behind_key) };
     let versions = versions_prefix(bucket.id, key);
     let current = key_row_key(bucket.id, key);
@@ -128,8 +138,8 @@ fn start(rows: &impl Rows, bucket: &Bucket, request: &ListVersions) -> Result<St
         // All newer versions were deleted since the last page.
         return Ok(Start { current, noncurrent, begun: None });
     }
-    let is_begun =
-        rows.contains(KEY, &current)? || rows.seek(VERSION, &versions, Some(&noncurrent))?.is_some();
+    let is_begun = rows.contains(KEY, &current)?
+        || rows.seek(VERSION, &versions, Some(&noncurrent))?.is_some();
     Ok(Start { current: behind_key.current, noncurrent, begun: is_begun.then(|| key.to_vec()) })
 }
 

@@ -1,8 +1,9 @@
-//! Volumes are namespaces above buckets. They have an owner and quotas. S3's buckets are in volume `s3v`,
-//! which is created with the first of them.
+//! Volumes are namespaces above buckets. They have an owner and quotas. S3's buckets are in volume
+//! `s3v`, which is created with the first of them.
 //!
-//! A volume's row counts its buckets, so that no scan is needed to check their quota or whether the volume is
-//! empty. Commands may be repeated: creating what already exists with the same settings succeeds.
+//! A volume's row counts its buckets, so that no scan is needed to check their quota or whether the
+//! volume is empty. Commands may be repeated: creating what already exists with the same settings
+//! succeeds.
 //!
 //! Not here: bytes used (see `usage`), who may do this (operators' listener).
 
@@ -17,11 +18,16 @@ use crate::schema::{VOLUME, VOLUME_OWNER, VolumeRow, owner_row_key};
 use crate::state::usage::{self, volume_usage_key};
 use crate::state::{Reply, RowsExt, Stop, Txn, after, end_of};
 
-/// Returns a volume's row. Before its first bucket, `s3v` counts as a volume without an owner and quotas.
+/// Returns a volume's row. Before its first bucket, `s3v` counts as a volume without an owner and
+/// quotas.
 fn get(rows: &impl Rows, name: &VolumeName) -> Result<Option<VolumeRow>, StoreError> {
     let row = rows.row::<VolumeRow>(VOLUME, name.as_str().as_bytes())?;
-    let fresh =
-        || VolumeRow { owner: UserId(String::new()), created_ms: 0, quota: Quota::default(), buckets: 0 };
+    let fresh = || VolumeRow {
+        owner: UserId(String::new()),
+        created_ms: 0,
+        quota: Quota::default(),
+        buckets: 0,
+    };
     Ok(row.or_else(|| (name.as_str() == S3_VOLUME).then(fresh)))
 }
 
@@ -69,7 +75,8 @@ pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateVolume) -> Result<Rep
     Ok(Reply::Done)
 }
 
-/// Applies `SetVolume`. If more is used than a new quota allows, only changes that use even more are refused.
+/// Applies `SetVolume`. If more is used than a new quota allows, only changes that use even more
+/// are refused.
 pub(crate) fn set(txn: &mut Txn<'_, '_>, command: SetVolume) -> Result<Reply, Stop> {
     let SetVolume { name, owner, quota } = command;
     let mut row = get(txn, &name)?.ok_or(Rejection::NoSuchVolume)?;
@@ -124,8 +131,9 @@ pub(crate) fn list(rows: &impl Rows, request: &ListVolumes) -> Result<Vec<Volume
     for name in names {
         if let Some(row) = get(rows, &name)? {
             volumes.push(VolumeInfo {
-                used_bytes: usage::read(rows, &volume_usage_key(name.as_str()))?.charged_bytes().max(0)
-                    as u64,
+                used_bytes: usage::read(rows, &volume_usage_key(name.as_str()))?
+                    .charged_bytes()
+                    .max(0) as u64,
                 name: name.as_str().to_owned(),
                 owner: row.owner,
                 created_ms: row.created_ms,

@@ -1,8 +1,9 @@
-//! Work that is too large for one command. It is queued in rows and done by several bounded commands.
+//! Work that is too large for one command. It is queued in rows and done by several bounded
+//! commands.
 //!
-//! The leader's worker names the next row. Apply does as much of its work as fits into one command, and then
-//! updates or deletes the row. Rows of the second queue first wait for the delete grace, because readers may
-//! still page through their block lists.
+//! The leader's worker names the next row. Apply does as much of its work as fits into one command,
+//! and then updates or deletes the row. Rows of the second queue first wait for the delete grace,
+//! because readers may still page through their block lists.
 //!
 //! Invariant: each step leaves less work or deletes the row, so the queue becomes empty.
 //!
@@ -13,8 +14,9 @@ use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, SessionId, WriteId};
 
 use crate::schema::{
-    LAYOUT, LOAN, LOAN_SESSION, LoanRow, PART, PartRow, UPLOAD, USAGE, UploadRow, WORK, WORK_AFTER_GRACE,
-    WORK_NOW, Work, WorkRow, corrupt, decode, encode, layout_row_key, pair, work_row_key,
+    LAYOUT, LOAN, LOAN_SESSION, LoanRow, PART, PartRow, UPLOAD, USAGE, UploadRow, WORK,
+    WORK_AFTER_GRACE, WORK_NOW, Work, WorkRow, corrupt, decode, encode, layout_row_key, pair,
+    work_row_key,
 };
 use crate::state::loan::LOANS_ENDED_MAX;
 use crate::state::time::Cutoff;
@@ -54,7 +56,8 @@ pub(crate) fn next_due(
     grace: Cutoff,
     is_given_up: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Option<Vec<u8>>, StoreError> {
-    if let Some((row_key, _)) = next_of(rows, &[WORK_NOW], Some(&[WORK_AFTER_GRACE]), is_given_up)? {
+    if let Some((row_key, _)) = next_of(rows, &[WORK_NOW], Some(&[WORK_AFTER_GRACE]), is_given_up)?
+    {
         return Ok(Some(row_key));
     }
     let Some((row_key, value)) = next_of(rows, &[WORK_AFTER_GRACE], None, is_given_up)? else {
@@ -74,7 +77,9 @@ fn next_of(
     loop {
         match rows.seek(WORK, &from, to) {
             Ok(Some((row_key, _))) if is_given_up(&row_key) => from = after(&row_key),
-            Err(StoreError::Corrupt { row_key, .. }) if is_given_up(&row_key) => from = after(&row_key),
+            Err(StoreError::Corrupt { row_key, .. }) if is_given_up(&row_key) => {
+                from = after(&row_key)
+            }
             outcome => return outcome,
         }
     }
@@ -112,8 +117,8 @@ fn release(
     Ok((!rest.is_empty()).then_some(Work::Release { write_id, blocks: rest }))
 }
 
-/// Releases a piece of one `layout` row. A row can have more entries than a step may free, so entries are
-/// removed from its front.
+/// Releases a piece of one `layout` row. A row can have more entries than a step may free, so
+/// entries are removed from its front.
 fn release_layout(txn: &mut Txn<'_, '_>, write_id: WriteId) -> Result<Option<Work>, StoreError> {
     let prefix = write_id.to_row_key();
     let end = end_of(&prefix);
@@ -183,7 +188,8 @@ fn drop_parts(
 
 fn drop_uploads(txn: &mut Txn<'_, '_>, bucket: BucketId) -> Result<Option<Work>, StoreError> {
     let prefix = bucket.to_be_bytes();
-    let uploads = txn.rows::<UploadRow>(UPLOAD, &prefix, Some(&end_of(&prefix)), STEP_UPLOADS_MAX)?;
+    let uploads =
+        txn.rows::<UploadRow>(UPLOAD, &prefix, Some(&end_of(&prefix)), STEP_UPLOADS_MAX)?;
     let is_last = uploads.len() < STEP_UPLOADS_MAX;
     for (row_key, row) in uploads {
         let upload = row_key.last_chunk().copied().map(WriteId::from_row_key).unwrap_or_default();
@@ -205,7 +211,8 @@ fn reclaim_session(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Option<W
     })?;
     if !loans.is_empty() {
         for loan_key in loans {
-            let row = txn.row::<LoanRow>(LOAN, &loan_key)?.ok_or_else(|| corrupt(LOAN, &loan_key))?;
+            let row =
+                txn.row::<LoanRow>(LOAN, &loan_key)?.ok_or_else(|| corrupt(LOAN, &loan_key))?;
             let (container, first) = loan::first_of(&loan_key);
             loan::end(txn, container, first, &row)?;
         }

@@ -1,13 +1,15 @@
 //! Measures the age of rows on the steady clock.
 //!
-//! A row that a wrong clock dated in the future would wait for that date, and block the queue behind it. So a worker also
-//! notes when it saw each applied index. Whatever was written up to that index is at least as old as the note.
+//! A row that a wrong clock dated in the future would wait for that date, and block the queue
+//! behind it. So a worker also notes when it saw each applied index. Whatever was written up to
+//! that index is at least as old as the note.
 //!
 //! Not here: notes of earlier terms. A new leader counts from its start.
 
 use std::collections::VecDeque;
 
-/// Number of notes per age. A row is found late by at most this fraction of the age, plus a worker's interval.
+/// Number of notes per age. A row is found late by at most this fraction of the age, plus a
+/// worker's interval.
 const NOTES: u64 = 32;
 
 /// A log for each age that workers wait for.
@@ -27,9 +29,11 @@ pub(super) struct AgeLog {
 }
 
 impl AgeLog {
-    /// Notes that `index` is applied at `steady_ms`. Returns an index that was applied at least `age_ms` ago, or 0.
+    /// Notes that `index` is applied at `steady_ms`. Returns an index that was applied at least
+    /// `age_ms` ago, or 0.
     pub(super) fn old_index(&mut self, index: u64, steady_ms: u64, age_ms: u64) -> u64 {
-        let is_older = |(noted_ms, _): &(u64, u64), than_ms| steady_ms.saturating_sub(*noted_ms) > than_ms;
+        let is_older =
+            |(noted_ms, _): &(u64, u64), than_ms| steady_ms.saturating_sub(*noted_ms) > than_ms;
         if self.notes.back().is_none_or(|note| is_older(note, age_ms / NOTES)) {
             self.notes.push_back((steady_ms, index));
         }
@@ -51,7 +55,8 @@ mod tests {
         let (mut log, age_ms) = (AgeLog::default(), 3200);
         // One index is applied each millisecond.
         for now_ms in 0..20_000 {
-            let (found, exact) = (log.old_index(now_ms, now_ms, age_ms), now_ms.saturating_sub(age_ms));
+            let (found, exact) =
+                (log.old_index(now_ms, now_ms, age_ms), now_ms.saturating_sub(age_ms));
             assert!(found <= exact && exact - found <= age_ms / NOTES + 1, "{found} at {now_ms}");
             assert!(log.notes.len() as u64 <= NOTES + 1);
         }

@@ -1,17 +1,19 @@
-//! The inspection reads every row of OM once in a leader's term and then once a day, so that damage is found
-//! before somebody needs the row. It also tells SCM which blocks are in use, and datanodes check that they
-//! have them.
+//! The inspection reads every row of OM once in a leader's term and then once a day, so that damage
+//! is found before somebody needs the row. It also tells SCM which blocks are in use, and datanodes
+//! check that they have them.
 //!
-//! Without it, operators would hear from users about damaged rows and missing blocks. Blocks are missing
-//! after an older backup of the metadata was restored, because it names blocks that were deleted since.
+//! Without it, operators would hear from users about damaged rows and missing blocks. Blocks are
+//! missing after an older backup of the metadata was restored, because it names blocks that were
+//! deleted since.
 //!
-//! SCM also asks for the live blocks of single containers, before it gives up one of their replicas.
+//! SCM also asks for the live blocks of single containers, before it gives up one of their
+//! replicas.
 //!
-//! Damaged rows are recorded only on a sole voter. A replica with peers ends itself when it meets one (see
-//! `server`), and the inspection must not end several replicas at once.
+//! Damaged rows are recorded only on a sole voter. A replica with peers ends itself when it meets
+//! one (see `server`), and the inspection must not end several replicas at once.
 //!
-//! Not here: what happens about missing blocks (SCM tells operators), how damaged rows are removed (see
-//! `state::damage`).
+//! Not here: what happens about missing blocks (SCM tells operators), how damaged rows are removed
+//! (see `state::damage`).
 
 use std::ops::ControlFlow;
 
@@ -30,7 +32,8 @@ use crate::state::after;
 
 /// Maximum number of rows that one turn reads. This takes some ten milliseconds.
 const ROWS_MAX: usize = 20_000;
-/// Number of bytes of blocks after which a list that SCM asked for ends. A datanode reads them all before it answers.
+/// Number of bytes of blocks after which a list that SCM asked for ends. A datanode reads them all
+/// before it answers.
 const LIST_BYTES: u64 = 512 << 20;
 /// Pause between two complete passes, in milliseconds.
 const PAUSE_MS: u64 = 24 * 3600 * 1000;
@@ -92,8 +95,10 @@ pub(super) async fn inspect(om: &Om, memory: &LeaderMemory) -> Result<u64, Failu
 }
 
 async fn send_list(om: &Om, memory: &LeaderMemory, wanted: WantedBlockList) -> Result<(), Failure> {
-    // The view is linearizable, because SCM may give up the last copy of a block that the list leaves out.
-    let blocks = om.read_many(false, move |view| Ok(list_live(view, wanted)?)).await.map_err(failure_of)?;
+    // The view is linearizable, because SCM may give up the last copy of a block that the list
+    // leaves out.
+    let blocks =
+        om.read_many(false, move |view| Ok(list_live(view, wanted)?)).await.map_err(failure_of)?;
     memory.call(LiveBlockList { ticket: wanted.ticket, blocks }).await
 }
 
@@ -125,7 +130,9 @@ fn list_live(rows: &impl Rows, wanted: WantedBlockList) -> Result<CheckBlocks, S
     }) {
         // If the row's key is damaged too, it does not tell where to continue.
         let row_key = match error {
-            StoreError::Corrupt { row_key, .. } if from <= row_key && row_key[..] < to[..] => row_key,
+            StoreError::Corrupt { row_key, .. } if from <= row_key && row_key[..] < to[..] => {
+                row_key
+            }
             error => return Err(error),
         };
         if take(&row_key, None).is_break() {
@@ -197,11 +204,14 @@ impl LiveBlocks {
 
     fn take(&mut self, row_key: &[u8], value: &[u8]) {
         // Skip rows that do not decode.
-        let (Some(id), Ok(row)) = (row_key.first_chunk(), decode::<BlockRow>(BLOCK, row_key, value)) else {
+        let (Some(id), Ok(row)) =
+            (row_key.first_chunk(), decode::<BlockRow>(BLOCK, row_key, value))
+        else {
             return;
         };
         let block = BlockId::from_row_key(*id);
-        let is_other = self.open.as_ref().is_some_and(|(_, open)| open.container != block.container);
+        let is_other =
+            self.open.as_ref().is_some_and(|(_, open)| open.container != block.container);
         if is_other {
             self.close(LocalId(u64::MAX));
         } else if self.count >= CHECKED_BLOCKS_MAX {
@@ -209,17 +219,23 @@ impl LiveBlocks {
         }
         let (_, open) = self.open.get_or_insert_with(|| {
             // Within a container, a list begins where the last one ended.
-            let last = self.done.last().map(|(_, last)| (last.container, last.last.0.saturating_add(1)));
+            let last =
+                self.done.last().map(|(_, last)| (last.container, last.last.0.saturating_add(1)));
             let begun = self.from.first_chunk().map(|from| {
-                let (begun, is_behind) = (BlockId::from_row_key(*from), self.from.len() > from.len());
+                let (begun, is_behind) =
+                    (BlockId::from_row_key(*from), self.from.len() > from.len());
                 (begun.container, begun.local.0.saturating_add(u64::from(is_behind)))
             });
             let first = match last.or(begun) {
                 Some((container, first)) if container == block.container => LocalId(first),
                 _ => LocalId(0),
             };
-            let check =
-                CheckBlocks { container: block.container, first, last: block.local, live: Vec::new() };
+            let check = CheckBlocks {
+                container: block.container,
+                first,
+                last: block.local,
+                live: Vec::new(),
+            };
             (row_key.to_vec(), check)
         });
         open.last = block.local;
@@ -235,7 +251,8 @@ impl LiveBlocks {
         self.done.extend(self.open.take().map(|(from, open)| (from, CheckBlocks { last, ..open })));
     }
 
-    /// Returns the lists. The last one extends to the end of its container only if no row can follow.
+    /// Returns the lists. The last one extends to the end of its container only if no row can
+    /// follow.
     fn end(mut self, is_over: bool) -> Vec<(Vec<u8>, CheckBlocks)> {
         let last = self.open.as_ref().map_or(LocalId(0), |(_, open)| open.last);
         self.close(if is_over { LocalId(u64::MAX) } else { last });
@@ -252,7 +269,12 @@ mod tests {
 
     fn check(container: u64, first: u64, last: u64, live: &[(u64, u32)]) -> CheckBlocks {
         let live = live.iter().map(|(first, count)| (LocalId(*first), *count)).collect();
-        CheckBlocks { container: ContainerId(container), first: LocalId(first), last: LocalId(last), live }
+        CheckBlocks {
+            container: ContainerId(container),
+            first: LocalId(first),
+            last: LocalId(last),
+            live,
+        }
     }
 
     fn row(state: BlockState) -> BlockRow {
@@ -277,12 +299,15 @@ mod tests {
         let mut store = consensus::MemoryStore::new(TABLES);
         for (container, local) in [(1, 1), (2, 1), (2, 2), (2, 3), (2, 4), (2, 7), (3, 1)] {
             let state = if local == 2 { BlockState::Freed } else { BlockState::Owned };
-            store.write(|batch| batch.put(BLOCK, &row_key(container, local), &encode(&row(state)))).unwrap();
+            store
+                .write(|batch| batch.put(BLOCK, &row_key(container, local), &encode(&row(state))))
+                .unwrap();
         }
         store.corrupt_row(BLOCK, &row_key(2, 3));
 
         let list = |first| {
-            let wanted = WantedBlockList { container: ContainerId(2), first: LocalId(first), ticket: 1 };
+            let wanted =
+                WantedBlockList { container: ContainerId(2), first: LocalId(first), ticket: 1 };
             list_live(&store.view(), wanted).unwrap()
         };
         assert_eq!(list(0), check(2, 0, 4, &[(1, 1), (3, 2)]));
@@ -292,7 +317,8 @@ mod tests {
 
     #[test]
     fn lists_cover_their_containers_without_a_gap() {
-        let rows = [(1, 5, true), (1, 6, true), (1, 7, false), (1, 9, true), (2, 4, false), (3, 1, true)];
+        let rows =
+            [(1, 5, true), (1, 6, true), (1, 7, false), (1, 9, true), (2, 4, false), (3, 1, true)];
         let list = |begun: &[u8], rows: &[(u64, u64, bool)], is_over| {
             let mut live = LiveBlocks::begin(begun);
             for (container, local, is_live) in rows {

@@ -1,7 +1,8 @@
 //! The lease keeper compares OM's leases with SCM's, and asks for new ones before they are needed.
 //!
-//! Every turn compares both lists, also the first one of a term. Leases that SCM has ended are ended here
-//! too. Leases that SCM granted to an earlier leader, but that were never logged, are returned.
+//! Every turn compares both lists, also the first one of a term. Leases that SCM has ended are
+//! ended here too. Leases that SCM granted to an earlier leader, but that were never logged, are
+//! returned.
 //!
 //! Not here: which lease a loan comes from (see `prepare`).
 
@@ -39,8 +40,8 @@ pub(super) async fn keep(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure>
     Ok(synced? + topped_up?)
 }
 
-/// Learns the default replication, for which leases are held ahead of need. The first leader of a cluster
-/// sets it.
+/// Learns the default replication, for which leases are held ahead of need. The first leader of a
+/// cluster sets it.
 async fn learn_defaults(om: &Om, memory: &LeaderMemory) -> Result<(), Failure> {
     let view = om.applied_view()?;
     let is_named = view.contains(META, META_DEFAULTS).map_err(|error| om.fault(&error))?;
@@ -91,8 +92,8 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
         om.propose_freeing(EndLeases { leases: end }).await.map_err(failure_of)?;
     }
     if !synced.unknown_to_om.is_empty() {
-        // SCM granted these leases, but its answer was lost before they were logged. Return them. They have
-        // no rows, so there is nothing to log.
+        // SCM granted these leases, but its answer was lost before they were logged. Return them.
+        // They have no rows, so there is nothing to log.
         let request = SyncLeases { held: of_state(false), ended: synced.unknown_to_om };
         memory.call(request).await?;
     }
@@ -122,7 +123,9 @@ async fn top_up(
 ) -> Result<u64, Failure> {
     let left: u64 = leases(om)?
         .iter()
-        .filter(|(_, row)| row.pipeline.replication == replication && !avoid.contains(&row.container))
+        .filter(|(_, row)| {
+            row.pipeline.replication == replication && !avoid.contains(&row.container)
+        })
         .map(|(_, row)| row.left())
         .sum();
     if left >= IDS_LOW {
@@ -154,8 +157,8 @@ async fn grant(
     Ok(id)
 }
 
-/// Returns a lease that avoids datanodes that just failed a gateway. It is an existing one or one that SCM
-/// grants. None if SCM has none either.
+/// Returns a lease that avoids datanodes that just failed a gateway. It is an existing one or one
+/// that SCM grants. None if SCM has none either.
 pub(crate) async fn lease_around(
     om: &Om,
     memory: &LeaderMemory,

@@ -1,21 +1,25 @@
-//! The lifecycle worker removes what the rules of buckets name, or moves it to another storage class.
+//! The lifecycle worker removes what the rules of buckets name, or moves it to another storage
+//! class.
 //!
 //! ```text
 //!   choose a bucket -> read a page (`state::lifecycle`) -> DeleteKeys, AbortUpload, MoveVersions -> rest -> the next page
 //! ```
 //!
-//! A bucket is looked through after each midnight, since all times of rules are midnights, and after each change of its
-//! configuration.
+//! A bucket is looked through after each midnight, since all times of rules are midnights, and
+//! after each change of its configuration.
 //!
 //! Invariants:
-//! * It removes by the same commands as clients, and each names what was judged: the configuration of the bucket, the
-//!   version with its tags and lock, and how many newer ones a rule keeps. If one of these has changed, OM refuses, and the next
-//!   look judges anew.
-//! * A clock that jumped forward removes nothing early: versions are judged by the time that ends object locks.
-//! * It uses at most a quarter of the time of OM's log. While there are other requests it takes small steps with long rests, so
-//!   that nobody waits for it, unless the datanodes are nearly full.
+//! * It removes by the same commands as clients, and each names what was judged: the configuration
+//!   of the bucket, the version with its tags and lock, and how many newer ones a rule keeps. If
+//!   one of these has changed, OM refuses, and the next look judges anew.
+//! * A clock that jumped forward removes nothing early: versions are judged by the time that ends
+//!   object locks.
+//! * It uses at most a quarter of the time of OM's log. While there are other requests it takes
+//!   small steps with long rests, so that nobody waits for it, unless the datanodes are nearly
+//!   full.
 //!
-//! It stores its progress every ten seconds, so the next leader continues there. Steps that are done twice do no harm.
+//! It stores its progress every ten seconds, so the next leader continues there. Steps that are
+//! done twice do no harm.
 //!
 //! Not here: what rules say ([`wire::lifecycle`]).
 
@@ -33,11 +37,13 @@ use wire::ids::{BucketId, SessionId};
 use wire::lifecycle::{Day, Lifecycle};
 use wire::names::S3_VOLUME;
 use wire::om::{
-    AbortUpload, Authority, BucketInfo, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys,
-    DeletedVersion, KeysDeleted, LIFECYCLE, OmReply, OmRequest, OpenSession, Rejection, WriteContext,
+    AbortUpload, Authority, BucketInfo, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND,
+    DeleteKeys, DeletedVersion, KeysDeleted, LIFECYCLE, OmReply, OmRequest, OpenSession, Rejection,
+    WriteContext,
 };
 use wire::operator::{
-    LifecycleCounts, LifecycleExample, LifecyclePreview, LifecycleStatus, PreviewLifecycle, RulePreview,
+    LifecycleCounts, LifecycleExample, LifecyclePreview, LifecycleStatus, PreviewLifecycle,
+    RulePreview,
 };
 use wire::status::{Failure, Status};
 
@@ -47,8 +53,8 @@ use crate::config::OmConfig;
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
 use crate::schema::{
-    BUCKET, LifecycleRow, META, META_LIFECYCLE, META_LIFECYCLE_PAUSED, SearchPlace, bucket_of_row_key,
-    bucket_row_key,
+    BUCKET, LifecycleRow, META, META_LIFECYCLE, META_LIFECYCLE_PAUSED, SearchPlace,
+    bucket_of_row_key, bucket_row_key,
 };
 use crate::server::{Om, unexpected};
 use crate::state::lifecycle::{Found, Page, Search, Thing, key_at};
@@ -66,7 +72,8 @@ const NOTE_INTERVAL_MS: u64 = 10_000;
 const REST: u32 = 3;
 /// The same while there are other requests.
 const REST_BESIDE_OTHERS: u32 = 8;
-/// Maximum number of versions that a command removes or moves while there are other requests, because they wait for it.
+/// Maximum number of versions that a command removes or moves while there are other requests,
+/// because they wait for it.
 const STEP_BESIDE_OTHERS: usize = 16;
 /// The longest rest. A command can take long because a disk or a peer hangs.
 const REST_MAX: Duration = Duration::from_secs(10);
@@ -82,13 +89,15 @@ pub(crate) struct Memory {
     noted_ms: u64,
     /// Whether what was stored is out of date.
     is_changed: bool,
-    /// The buckets that were looked through: the version of their configuration, and when they are due again.
+    /// The buckets that were looked through: the version of their configuration, and when they are
+    /// due again.
     finished: BTreeMap<BucketId, (u64, UnixMs)>,
     /// The bucket that is being looked through: its entry in `finished` once that is done.
     begun: Option<(BucketId, (u64, UnixMs))>,
     /// When to look for buckets again, in steady milliseconds.
     look_ms: u64,
-    /// How many rows of the present bucket were read in this term, and since when in steady milliseconds.
+    /// How many rows of the present bucket were read in this term, and since when in steady
+    /// milliseconds.
     read: (u64, u64),
     /// The worker's session and the number of its next command.
     session: Option<(SessionId, u64)>,
@@ -115,7 +124,8 @@ fn steady_ms() -> u64 {
     clock::steady_ns() / 1_000_000
 }
 
-/// Returns the buckets of S3 with rules, in the order of their names. Links are followed, so a bucket may be there twice.
+/// Returns the buckets of S3 with rules, in the order of their names. Links are followed, so a
+/// bucket may be there twice.
 fn ruled(view: &ReadView) -> Result<Vec<BucketInfo>, StoreError> {
     let defaults = view.current()?.defaults;
     let first = bucket_row_key(S3_VOLUME, "");
@@ -137,8 +147,8 @@ fn ruled(view: &ReadView) -> Result<Vec<BucketInfo>, StoreError> {
     Ok(ruled)
 }
 
-/// Returns those of the buckets with rules that wait, the present one first, and where to continue in that. `stored` is the
-/// progress in the state.
+/// Returns those of the buckets with rules that wait, the present one first, and where to continue
+/// in that. `stored` is the progress in the state.
 fn waiting(
     om: &Om,
     memory: &LeaderMemory,
@@ -203,7 +213,8 @@ pub(super) async fn expire(om: &Om, memory: &LeaderMemory) -> Result<u64, Failur
     Ok(removed)
 }
 
-/// Does what is due in the next page of a bucket. Returns how many rows it has read, and how much it has done.
+/// Does what is due in the next page of a bucket. Returns how many rows it has read, and how much
+/// it has done.
 async fn expire_in(
     om: &Om,
     memory: &LeaderMemory,
@@ -214,7 +225,8 @@ async fn expire_in(
     {
         let mut memory = memory.lifecycle.lock();
         if memory.begun.is_none_or(|(id, _)| id != info.id) {
-            // What a former leader has looked at is looked at again later: its rules may have been others.
+            // What a former leader has looked at is looked at again later: its rules may have been
+            // others.
             let version = if place == SearchPlace::default() { info.config_version } else { 0 };
             memory.begun = Some((info.id, (version, day.later(until_ms, 0))));
             memory.read = (0, steady_ms());
@@ -285,8 +297,11 @@ async fn advance(
         }
         memory.is_changed |= done.total() > 0;
         // A short look that does nothing is not worth a command.
-        let is_worth_it =
-            if is_over { memory.is_changed } else { steady_ms() >= memory.noted_ms + NOTE_INTERVAL_MS };
+        let is_worth_it = if is_over {
+            memory.is_changed
+        } else {
+            steady_ms() >= memory.noted_ms + NOTE_INTERVAL_MS
+        };
         if !is_worth_it {
             return Ok(());
         }
@@ -312,8 +327,9 @@ async fn act(
     let (uploads, versions): (Vec<Found>, Vec<Found>) =
         removals.into_iter().partition(|found| matches!(found.thing, Thing::Upload(_)));
     let is_versioned = info.settings.versioning.is_some();
-    let is_freeing =
-        |found: &Found| found.class.is_none() && !(is_versioned && matches!(found.thing, Thing::Current(_)));
+    let is_freeing = |found: &Found| {
+        found.class.is_none() && !(is_versioned && matches!(found.thing, Thing::Current(_)))
+    };
     let step = if is_versioned { DELETE_VERSIONS_PER_COMMAND } else { DELETE_KEYS_PER_COMMAND };
     let mut left = [(versions.as_slice(), step), (uploads.as_slice(), 1), (moves.as_slice(), step)];
     let (mut is_alone, mut requests) = (false, om.requests());
@@ -380,7 +396,8 @@ fn count<'f>(counts: &mut LifecycleCounts, found: impl IntoIterator<Item = &'f F
     }
 }
 
-/// Removes or moves versions by one command, or removes one upload. Returns those for which that was done.
+/// Removes or moves versions by one command, or removes one upload. Returns those for which that
+/// was done.
 async fn take_step<'f>(
     om: &Om,
     memory: &LeaderMemory,
@@ -422,10 +439,19 @@ async fn take_step<'f>(
         return Err(unexpected());
     };
     // A version that has changed or is locked is judged again by the next look.
-    Ok(step.iter().zip(outcomes).filter(|(_, outcome)| outcome.is_ok()).map(|(found, _)| found).collect())
+    Ok(step
+        .iter()
+        .zip(outcomes)
+        .filter(|(_, outcome)| outcome.is_ok())
+        .map(|(found, _)| found)
+        .collect())
 }
 
-async fn ask(om: &Om, memory: &LeaderMemory, request: impl Into<OmRequest>) -> Result<OmReply, CallError> {
+async fn ask(
+    om: &Om,
+    memory: &LeaderMemory,
+    request: impl Into<OmRequest>,
+) -> Result<OmReply, CallError> {
     let answer = om.answer(memory, request.into()).await;
     if matches!(answer, Err(CallError::Rejected(Rejection::SessionEnded))) {
         memory.lifecycle.lock().session = None;
@@ -453,13 +479,19 @@ async fn next_context(om: &Om, memory: &LeaderMemory) -> Result<WriteContext, Ca
 }
 
 /// Answers `GetLifecycle`, except for what the worker's own status says.
-pub(crate) fn status(om: &Om, memory: &LeaderMemory, view: &ReadView) -> Result<LifecycleStatus, StoreError> {
+pub(crate) fn status(
+    om: &Om,
+    memory: &LeaderMemory,
+    view: &ReadView,
+) -> Result<LifecycleStatus, StoreError> {
     let now_ms = om.lock_clock().now_ms();
     let ruled = ruled(view)?;
     let memory = memory.lifecycle.lock();
     let progress = memory.progress(view)?;
     let (mut waiting, mut versions) = (0, 0);
-    for bucket in ruled.iter().filter(|bucket| memory.waits(bucket, now_ms, om.config().lifecycle_day)) {
+    for bucket in
+        ruled.iter().filter(|bucket| memory.waits(bucket, now_ms, om.config().lifecycle_day))
+    {
         let usage = usage::read(view, &usage::bucket_usage_key(bucket.id))?;
         waiting += 1;
         versions += (usage.objects() + usage.versions.markers).max(0) as u64;
@@ -476,7 +508,8 @@ pub(crate) fn status(om: &Om, memory: &LeaderMemory, view: &ReadView) -> Result<
         bucket: progress.bucket.filter(|_| is_under_way),
         key: progress.place.and_then(|(_, place)| key_at(&place)),
         versions_left,
-        left_ms: (is_under_way && read > 0).then(|| versions_left.saturating_mul(elapsed_ms) / read),
+        left_ms: (is_under_way && read > 0)
+            .then(|| versions_left.saturating_mul(elapsed_ms) / read),
         next_ms: again.map(|(_, again_ms)| *again_ms).min().filter(|_| waiting == 0),
         day_ms: om.config().lifecycle_day.ms(),
         is_paused: view.row::<u64>(META, META_LIFECYCLE_PAUSED)?.is_some(),

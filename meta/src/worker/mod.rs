@@ -1,4 +1,5 @@
-//! The leader's background work. Each kind has a named worker. Operators can see its status and pause it.
+//! The leader's background work. Each kind has a named worker. Operators can see its status and
+//! pause it.
 //!
 //! | worker | does |
 //! | --- | --- |
@@ -13,16 +14,17 @@
 //! | lifecycle | removes what the lifecycle rules of buckets name |
 //! | inspection | reads all rows, and has datanodes check that they have all blocks in use; lists these blocks when SCM asks |
 //!
-//! Every step is bounded and idempotent. A step that fails is repeated at the next turn. Workers run only on
-//! the leader and are aborted when it stops leading. Two leaders at once do no harm, because only one of them
-//! can log a command. What the other asks of SCM is either recognized by a number that is in the log (batches
-//! of deletions), or corrected by the next comparison (leases that SCM granted or took back).
+//! Every step is bounded and idempotent. A step that fails is repeated at the next turn. Workers
+//! run only on the leader and are aborted when it stops leading. Two leaders at once do no harm,
+//! because only one of them can log a command. What the other asks of SCM is either recognized by a
+//! number that is in the log (batches of deletions), or corrected by the next comparison (leases
+//! that SCM granted or took back).
 //!
-//! A turn that panics is a bug, which a wrong row may have triggered. The worker reports this in its status
-//! and tries again.
+//! A turn that panics is a bug, which a wrong row may have triggered. The worker reports this in
+//! its status and tries again.
 //!
-//! A damaged row does not stop the workers of a sole voter. They count the row, skip it for this term and
-//! continue. A replica with peers ends instead and is rebuilt.
+//! A damaged row does not stop the workers of a sole voter. They count the row, skip it for this
+//! term and continue. A replica with peers ends instead and is rebuilt.
 //!
 //! Not here: what the commands do (see `state`).
 
@@ -58,7 +60,8 @@ pub(crate) use lifecycle::{
 
 /// The longest pause before a failed turn is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Pause before a turn that panicked is repeated. It may panic again, and each panic fills a page of the log.
+/// Pause before a turn that panicked is repeated. It may panic again, and each panic fills a page
+/// of the log.
 const PANIC_PAUSE: Duration = Duration::from_secs(10);
 /// Pause between two steps of the inspection. It should use at most a hundredth of a processor.
 const INSPECTION_INTERVAL_MS: u64 = 1000;
@@ -134,7 +137,9 @@ impl Job {
             Self::LeaseKeeper => config.lease_interval_ms,
             // So a session ends late by at most a tenth of the silence.
             Self::SessionSilence => config.session_silence_ms / 10,
-            Self::LoanExpiry | Self::UploadExpiry | Self::UploadCount => config.open_key_scan_interval_ms,
+            Self::LoanExpiry | Self::UploadExpiry | Self::UploadCount => {
+                config.open_key_scan_interval_ms
+            }
             Self::WorkQueue => config.work_interval_ms,
             Self::DeletionHandover => config.deletion_interval_ms,
             Self::ContainerRetirement => config.retire_interval_ms,
@@ -151,14 +156,18 @@ impl Job {
 
     /// Whether it acts on the age of rows, and so needs a correct clock.
     const fn is_by_clock(self) -> bool {
-        matches!(self, Self::LoanExpiry | Self::DeletionHandover | Self::UploadExpiry | Self::Lifecycle)
+        matches!(
+            self,
+            Self::LoanExpiry | Self::DeletionHandover | Self::UploadExpiry | Self::Lifecycle
+        )
     }
 
     async fn turn(self, om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
         if self.is_by_clock() && !om.group().is_clock_trusted() {
             return Err(Failure::new(
                 Status::Retry,
-                "this node's clock is not known to agree with its peers' to 30 s: if this lasts, set it by NTP",
+                "this node's clock is not known to agree with its peers' to 30 s: if this lasts, \
+                 set it by NTP",
             ));
         }
         match self {
@@ -190,8 +199,9 @@ pub(crate) struct Workers {
 
 impl Workers {
     pub(crate) fn new() -> Self {
-        let worker =
-            |job| Arc::new(Worker { job, is_paused: AtomicBool::new(false), status: Mutex::default() });
+        let worker = |job| {
+            Arc::new(Worker { job, is_paused: AtomicBool::new(false), status: Mutex::default() })
+        };
         Self { workers: Job::ALL.map(worker).into(), tasks: Mutex::default() }
     }
 
@@ -200,7 +210,12 @@ impl Workers {
         let mut tasks = self.tasks.lock();
         for worker in &self.workers {
             let interval = worker.job.interval(om.config());
-            tasks.push(task::spawn(run(Arc::downgrade(om), memory.clone(), worker.clone(), interval)));
+            tasks.push(task::spawn(run(
+                Arc::downgrade(om),
+                memory.clone(),
+                worker.clone(),
+                interval,
+            )));
         }
     }
 
@@ -273,7 +288,11 @@ async fn rest(next: Next, job: Job, keeper_wanted: &Notify) {
 }
 
 /// Runs a turn and records its outcome for operators.
-async fn turn(turn: impl Future<Output = Result<u64, Failure>>, worker: &Worker, interval: Duration) -> Next {
+async fn turn(
+    turn: impl Future<Output = Result<u64, Failure>>,
+    worker: &Worker,
+    interval: Duration,
+) -> Next {
     let outcome = task::outlive(turn).await;
     let mut status = worker.status.lock();
     status.1 = clock::now_ms();
@@ -292,7 +311,9 @@ async fn turn(turn: impl Future<Output = Result<u64, Failure>>, worker: &Worker,
                 let worker = worker.job.name();
                 match failure.status {
                     // This is expected while another service starts or is busy.
-                    Status::Retry | Status::NotLeader => tracing::info!(worker, error, "a worker waits"),
+                    Status::Retry | Status::NotLeader => {
+                        tracing::info!(worker, error, "a worker waits")
+                    }
                     _ => tracing::warn!(worker, error, "a worker's turn failed; it tries again"),
                 }
             }

@@ -1,7 +1,8 @@
-//! Workers that remove what is no longer needed: silent sessions, old loans, completed uploads, queued work,
-//! freed blocks.
+//! Workers that remove what is no longer needed: silent sessions, old loans, completed uploads,
+//! queued work, freed blocks.
 //!
-//! A damaged row is counted and skipped for this term. An operator must deal with what it stands for.
+//! A damaged row is counted and skipped for this term. An operator must deal with what it stands
+//! for.
 //!
 //! Not here: what the commands do (see `state`).
 
@@ -22,7 +23,8 @@ use crate::command::{
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
 use crate::schema::{
-    DELETED, HandoverRow, LOAN, LoanRow, SESSION, SessionRow, UPLOAD_DONE, UploadDoneRow, WORK, pair,
+    DELETED, HandoverRow, LOAN, LoanRow, SESSION, SessionRow, UPLOAD_DONE, UploadDoneRow, WORK,
+    pair,
 };
 use crate::server::Om;
 use crate::state::deletion::HANDOVER_BLOCKS_MAX;
@@ -35,7 +37,10 @@ use crate::state::{Reply, RowsExt, deletion, session, work};
 const ROWS_SEEN_MAX: usize = 1000;
 
 /// Proposes a command for a worker. Returns None if the command fails on a damaged row.
-pub(super) async fn propose(om: &Om, command: impl Into<Command>) -> Result<Option<Reply>, Failure> {
+pub(super) async fn propose(
+    om: &Om,
+    command: impl Into<Command>,
+) -> Result<Option<Reply>, Failure> {
     match om.propose_freeing(command).await {
         Ok(reply) => Ok(Some(reply)),
         Err(CallError::Rejected(Rejection::DamagedRow)) => Ok(None),
@@ -78,7 +83,8 @@ pub(super) async fn end_silent_sessions(om: &Om, memory: &LeaderMemory) -> Resul
     let mut sessions = Vec::new();
     let mut from = Vec::new();
     loop {
-        let page = om.applied_view()?.readable_rows::<SessionRow>(SESSION, &from, None, ROWS_SEEN_MAX);
+        let page =
+            om.applied_view()?.readable_rows::<SessionRow>(SESSION, &from, None, ROWS_SEEN_MAX);
         let page = page.map_err(|error| om.fault(&error))?;
         om.count_damaged(memory, SESSION, &page.damaged);
         let live = page.rows.iter().filter(|(_, row)| !row.is_ended);
@@ -101,7 +107,8 @@ pub(super) async fn end_silent_sessions(om: &Om, memory: &LeaderMemory) -> Resul
 }
 
 pub(super) async fn expire_loans(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let cutoff = older_than(om, &mut memory.ages.lock().loans, om.config().open_key_expire_after_ms)?;
+    let cutoff =
+        older_than(om, &mut memory.ages.lock().loans, om.config().open_key_expire_after_ms)?;
     let mut from: Vec<u8> = Vec::new();
     let mut done = 0;
     loop {
@@ -109,7 +116,8 @@ pub(super) async fn expire_loans(om: &Om, memory: &LeaderMemory) -> Result<u64, 
         let page = page.map_err(|error| om.fault(&error))?;
         om.count_damaged(memory, LOAN, &page.damaged);
         let old = page.rows.iter().filter(|(row_key, row)| {
-            cutoff.covers(&row.id.to_be_bytes(), row.taken_ms) && !memory.is_given_up(LOAN.name(), row_key)
+            cutoff.covers(&row.id.to_be_bytes(), row.taken_ms)
+                && !memory.is_given_up(LOAN.name(), row_key)
         });
         let taken_before_ms = old.clone().map(|(_, row)| row.taken_ms + 1).max().unwrap_or(0);
         let old: Vec<_> = old.map(|(row_key, _)| first_of(row_key)).collect();
@@ -127,7 +135,8 @@ async fn end_loans(
     loans: &[(ContainerId, LocalId)],
     taken_before_ms: u64,
 ) -> Result<u64, Failure> {
-    if let Some(reply) = propose(om, ExpireLoans { loans: loans.to_vec(), taken_before_ms }).await? {
+    if let Some(reply) = propose(om, ExpireLoans { loans: loans.to_vec(), taken_before_ms }).await?
+    {
         return Ok(worked(&reply));
     }
     // One of them needs a damaged row. Find it, and end the others.
@@ -189,7 +198,11 @@ pub(super) async fn hand_over(om: &Om, memory: &LeaderMemory) -> Result<u64, Fai
     Ok(done)
 }
 
-async fn hand_over_batch(om: &Om, memory: &LeaderMemory, handover: &HandoverRow) -> Result<u64, Failure> {
+async fn hand_over_batch(
+    om: &Om,
+    memory: &LeaderMemory,
+    handover: &HandoverRow,
+) -> Result<u64, Failure> {
     let view = om.view().await.map_err(failure_of)?;
     let batch = deletion::read_batch(view.as_ref(), handover).map_err(|error| om.fault(&error))?;
     drop(view);
@@ -211,19 +224,26 @@ async fn hand_over_batch(om: &Om, memory: &LeaderMemory, handover: &HandoverRow)
 }
 
 pub(super) async fn expire_uploads(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let cutoff = older_than(om, &mut memory.ages.lock().uploads, om.config().completed_upload_keep_ms)?;
+    let cutoff =
+        older_than(om, &mut memory.ages.lock().uploads, om.config().completed_upload_keep_ms)?;
     let mut from: Vec<u8> = Vec::new();
     let mut done = 0;
     loop {
-        let page =
-            om.applied_view()?.readable_rows::<UploadDoneRow>(UPLOAD_DONE, &from, None, UPLOADS_EXPIRED_MAX);
+        let page = om.applied_view()?.readable_rows::<UploadDoneRow>(
+            UPLOAD_DONE,
+            &from,
+            None,
+            UPLOADS_EXPIRED_MAX,
+        );
         let page = page.map_err(|error| om.fault(&error))?;
         om.count_damaged(memory, UPLOAD_DONE, &page.damaged);
 
         let old = page.rows.iter().filter(|(row_key, row)| {
-            cutoff.covers(row_key, row.completed_ms) && !memory.is_given_up(UPLOAD_DONE.name(), row_key)
+            cutoff.covers(row_key, row.completed_ms)
+                && !memory.is_given_up(UPLOAD_DONE.name(), row_key)
         });
-        let completed_before_ms = old.clone().map(|(_, row)| row.completed_ms + 1).max().unwrap_or(0);
+        let completed_before_ms =
+            old.clone().map(|(_, row)| row.completed_ms + 1).max().unwrap_or(0);
         let old: Vec<ByteBuf> = old.map(|(row_key, _)| ByteBuf::from(row_key.clone())).collect();
         // Only younger rows follow a young one. But old ones may follow a row from the future.
         let young = cutoff.before_ms..=clock::now_ms();
@@ -245,12 +265,16 @@ async fn forget_uploads(
     rows: Vec<ByteBuf>,
     completed_before_ms: u64,
 ) -> Result<u64, Failure> {
-    if let Some(reply) = propose(om, ExpireUploads { rows: rows.clone(), completed_before_ms }).await? {
+    if let Some(reply) =
+        propose(om, ExpireUploads { rows: rows.clone(), completed_before_ms }).await?
+    {
         return Ok(worked(&reply));
     }
     let mut done = 0;
     for row_key in rows {
-        match propose(om, ExpireUploads { rows: vec![row_key.clone()], completed_before_ms }).await? {
+        match propose(om, ExpireUploads { rows: vec![row_key.clone()], completed_before_ms })
+            .await?
+        {
             Some(reply) => done += worked(&reply),
             None => give_up(om, memory, UPLOAD_DONE, &row_key),
         }

@@ -1,9 +1,9 @@
-//! Container retirement: finds sealed containers that no block, loan or lease uses, declares them empty and
-//! tells SCM.
+//! Container retirement: finds sealed containers that no block, loan or lease uses, declares them
+//! empty and tells SCM.
 //!
-//! SCM names candidates. OM alone decides, in apply and from its own tables. Apply records the decision in a
-//! row, so OM can safely tell SCM at once or after a crash. SCM keeps naming the container until it has
-//! logged the answer.
+//! SCM names candidates. OM alone decides, in apply and from its own tables. Apply records the
+//! decision in a row, so OM can safely tell SCM at once or after a crash. SCM keeps naming the
+//! container until it has logged the answer.
 //!
 //! Not here: the decision (see `state::lease`).
 
@@ -22,8 +22,8 @@ const CANDIDATES_MAX: u32 = 100;
 /// Maximum number of calls for candidates in one turn.
 const PAGES_MAX: usize = 16;
 
-/// Continues where the last turn stopped, so that containers that are still in use do not hide those after
-/// them.
+/// Continues where the last turn stopped, so that containers that are still in use do not hide
+/// those after them.
 pub(super) async fn retire(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     let mut done = 0;
     let mut failed = None;
@@ -50,7 +50,11 @@ pub(super) async fn retire(om: &Om, memory: &LeaderMemory) -> Result<u64, Failur
     failed.map_or(Ok(done), Err)
 }
 
-async fn retire_one(om: &Om, memory: &LeaderMemory, container: ContainerId) -> Result<bool, Failure> {
+async fn retire_one(
+    om: &Om,
+    memory: &LeaderMemory,
+    container: ContainerId,
+) -> Result<bool, Failure> {
     if !is_empty(om, container)? {
         return Ok(false);
     }
@@ -63,8 +67,8 @@ async fn retire_one(om: &Om, memory: &LeaderMemory, container: ContainerId) -> R
     Ok(true)
 }
 
-/// Whether a container is empty. This is checked first, so that no useless command is logged. A container
-/// with a damaged row is not empty.
+/// Whether a container is empty. This is checked first, so that no useless command is logged. A
+/// container with a damaged row is not empty.
 fn is_empty(om: &Om, container: ContainerId) -> Result<bool, Failure> {
     let view = om.applied_view()?;
     let looked = lease::is_retired(&view, container)

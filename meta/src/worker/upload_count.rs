@@ -1,4 +1,5 @@
-//! Has the uploads counted that an earlier version began, so that quotas cover them. It looks once per term.
+//! Has the uploads counted that an earlier version began, so that quotas cover them. It looks once
+//! per term.
 //!
 //! Not here: the counting (see `state::upload_usage`).
 
@@ -24,7 +25,8 @@ pub(super) async fn count(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure
 
     let (mut next, mut done) = (Some(Vec::new()), 0);
     while next.is_some() {
-        let uploads = uncounted(&om.applied_view()?, &mut next).map_err(|error| om.fault(&error))?;
+        let uploads =
+            uncounted(&om.applied_view()?, &mut next).map_err(|error| om.fault(&error))?;
         if uploads.is_empty() {
             tokio::task::yield_now().await;
         } else if let Some(reply) = propose(om, CountUploads { uploads: uploads.clone() }).await? {
@@ -32,7 +34,10 @@ pub(super) async fn count(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure
         } else {
             // One of them needs a damaged row. Count the others.
             for upload in uploads {
-                done += propose(om, CountUploads { uploads: vec![upload] }).await?.as_ref().map_or(0, worked);
+                done += propose(om, CountUploads { uploads: vec![upload] })
+                    .await?
+                    .as_ref()
+                    .map_or(0, worked);
             }
         }
     }
@@ -41,8 +46,12 @@ pub(super) async fn count(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure
     Ok(done)
 }
 
-/// Returns the uploads without counters in the page at `next`, and sets `next` to the following page or to None.
-fn uncounted(rows: &impl Rows, next: &mut Option<Vec<u8>>) -> Result<Vec<(BucketId, WriteId)>, StoreError> {
+/// Returns the uploads without counters in the page at `next`, and sets `next` to the following
+/// page or to None.
+fn uncounted(
+    rows: &impl Rows,
+    next: &mut Option<Vec<u8>>,
+) -> Result<Vec<(BucketId, WriteId)>, StoreError> {
     let from = next.take().unwrap_or_default();
     let (mut uploads, mut seen) = (Vec::new(), 0);
     rows.scan_readable(UPLOAD_ORDER, &from, None, &mut |row_key, value| {

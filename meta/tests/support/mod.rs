@@ -12,17 +12,20 @@ use client::service::{CallError, OmService, ScmService, call_om};
 use meta::{Om, OmConfig};
 use parking_lot::Mutex;
 use tempfile::TempDir;
-use wire::block::{BlockEntry, ContainerLocation, DatanodeAddress, Pipeline, Replication, TokenKey};
+use wire::block::{
+    BlockEntry, ContainerLocation, DatanodeAddress, Pipeline, Replication, TokenKey,
+};
 use wire::checksum::Etag;
 use wire::chunk::BlockDigest;
 use wire::ids::{
-    BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId, SessionId, WriteId,
+    BlockId, ClusterId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId,
+    SessionId, WriteId,
 };
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    Authority, BucketInfo, BucketRef, CommitKey, CommitPart, CreateBucket, CreateUpload, KeyAttributes,
-    KeyCommitted, Loan, LookupKey, OmCall, OpenSession, StorageClass, TakeLoan, UserId, UserInfo,
-    WriteCondition, WriteContext,
+    Authority, BucketInfo, BucketRef, CommitKey, CommitPart, CreateBucket, CreateUpload,
+    KeyAttributes, KeyCommitted, Loan, LookupKey, OmCall, OpenSession, StorageClass, TakeLoan,
+    UserId, UserInfo, WriteCondition, WriteContext,
 };
 use wire::scm::{CheckBlocks, Degraded, Lease, LeasesSynced, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
@@ -59,7 +62,8 @@ pub(crate) struct FakeState {
     pub(crate) syncs: u32,
     /// Lists of live blocks that OM sent.
     pub(crate) checked: Vec<CheckBlocks>,
-    /// How many of the next calls of LogDeletions or RetireContainer fail. Deletions are logged all the same.
+    /// How many of the next calls of LogDeletions or RetireContainer fail. Deletions are logged all
+    /// the same.
     pub(crate) lost_answers: u32,
 }
 
@@ -132,7 +136,8 @@ impl ScmService for FakeScm {
             }
             ScmRequest::LocateContainers(request) => {
                 state.located += 1;
-                let known = request.containers.iter().filter_map(|id| state.locations.get(id).cloned());
+                let known =
+                    request.containers.iter().filter_map(|id| state.locations.get(id).cloned());
                 Ok(ScmReply::LocateContainers(known.collect()))
             }
             ScmRequest::DegradeContainer(request) => {
@@ -197,7 +202,9 @@ impl Rig {
         let om = Om::open(config, scm).await.unwrap();
         om.wait_ready().await.unwrap();
         let session =
-            call_om(om.as_ref(), OpenSession { nonce: wire::random::array(), gateway: None }).await.unwrap();
+            call_om(om.as_ref(), OpenSession { nonce: wire::random::array(), gateway: None })
+                .await
+                .unwrap();
         Self { om, session, sequence: 0 }
     }
 

@@ -1,1 +1,3 @@
-"""More clients and SDKs, which `cargo xtask clients` installs and runs. They are no part of `cargo xtask test`."""
+"""More clients and SDKs, which `cargo xtask clients` installs and runs. They are no part of
+`cargo xtask test`.
+"""

@@ -1,6 +1,7 @@
 """Installs the clients below `target/` and gives them the test's server.
 
-A client whose compiler or package manager is missing is skipped, and the reason says what to install.
+A client whose compiler or package manager is missing is skipped, and the reason says what to
+install.
 """
 
 import os
@@ -10,8 +11,8 @@ import subprocess
 
 import pytest
 
-from harness.running import run
 from harness.clients import fresh_name
+from harness.running import run
 
 SOURCES = pathlib.Path(__file__).parent
 INSTALL_S = 1800
@@ -54,7 +55,17 @@ def from_conda(installed, install):
         marker = folder / "complete"
         if not marker.exists() or marker.read_text() != wanted:
             shutil.rmtree(folder, ignore_errors=True)
-            install(".", "micromamba", "create", "--yes", "--quiet", "--prefix", folder, "--file", f"{name}.yml")
+            install(
+                ".",
+                "micromamba",
+                "create",
+                "--yes",
+                "--quiet",
+                "--prefix",
+                folder,
+                "--file",
+                f"{name}.yml",
+            )
             marker.write_text(wanted)
         return folder
 
@@ -80,4 +91,6 @@ def environment(client_environment):
 @pytest.fixture
 def works(environment):
     """Runs a client's program with the name of a bucket that it makes and deletes again."""
-    return lambda *words, **more: run({**environment, **more}, *(str(word) for word in words), fresh_name())
+    return lambda *words, **more: run(
+        {**environment, **more}, *(str(word) for word in words), fresh_name()
+    )

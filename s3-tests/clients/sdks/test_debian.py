@@ -1,4 +1,6 @@
-"""Programs that come from Debian's packages: a container registry, a mounted bucket, GDAL, duplicity and davix."""
+"""Programs that come from Debian's packages: a container registry, a mounted bucket, GDAL,
+duplicity and davix.
+"""
 
 import hashlib
 import json
@@ -10,9 +12,9 @@ import urllib.request
 
 import pytest
 
-from harness.running import read_tree, run, tree
 from harness.clients import keys_of, pattern
 from harness.ports import free_ports
+from harness.running import read_tree, run, tree
 from harness.waiting import wait_until
 
 FILES = {"empty": b"", "deep/ü b+%.txt": b"x", "big.bin": pattern(12 << 20)}
@@ -35,7 +37,9 @@ class Registry:
 
     def call(self, method, path, body=None, kind="application/octet-stream"):
         url = path if path.startswith("http") else self.address + path
-        request = urllib.request.Request(url, data=body, method=method, headers={"Content-Type": kind})
+        request = urllib.request.Request(
+            url, data=body, method=method, headers={"Content-Type": kind}
+        )
         with urllib.request.urlopen(request, timeout=60) as answer:
             return answer.headers, answer.read()
 
@@ -57,18 +61,31 @@ class Registry:
 def test_docker_registry(needs, environment, bucket, tmp_path):
     needs("docker-registry", "docker-registry")
     [port] = free_ports(1)
-    place = {"bucket": bucket, "region": environment["AWS_REGION"], "regionendpoint": environment["AWS_ENDPOINT_URL"]}
+    place = {
+        "bucket": bucket,
+        "region": environment["AWS_REGION"],
+        "regionendpoint": environment["AWS_ENDPOINT_URL"],
+    }
     storage = {"s3": {**place, "secure": False, "chunksize": 5 << 20}, "delete": {"enabled": True}}
     settings = {"version": 0.1, "storage": storage, "http": {"addr": f"127.0.0.1:{port}"}}
     (tmp_path / "registry.yml").write_text(json.dumps(settings))
     with open(tmp_path / "registry.log", "wb") as log:
-        process = subprocess.Popen(["docker-registry", "serve", "registry.yml"], env=environment, cwd=tmp_path, stdout=log, stderr=log)
+        process = subprocess.Popen(
+            ["docker-registry", "serve", "registry.yml"],
+            env=environment,
+            cwd=tmp_path,
+            stdout=log,
+            stderr=log,
+        )
     try:
         registry = Registry(port)
         wait_until("the registry", registry.is_ready)
         layer, config = registry.push(FILES["big.bin"]), registry.push(b"{}")
         kind = "application/vnd.docker.distribution.manifest.v2+json"
-        layer["mediaType"], config["mediaType"] = "application/vnd.docker.image.rootfs.diff.tar.gzip", "application/json"
+        layer["mediaType"], config["mediaType"] = (
+            "application/vnd.docker.image.rootfs.diff.tar.gzip",
+            "application/json",
+        )
         manifest = {"schemaVersion": 2, "mediaType": kind, "config": config, "layers": [layer]}
         registry.call("PUT", "/v2/image/manifests/latest", json.dumps(manifest).encode(), kind)
         assert json.loads(registry.call("GET", "/v2/image/tags/list")[1])["tags"] == ["latest"]
@@ -110,17 +127,47 @@ def test_s3fs_fuse(needs, environment, s3, bucket, tmp_path):
 def test_gdal(needs, environment, server, bucket, tmp_path):
     """Writes a map in parts, and reads small ranges of it."""
     needs("gdal_create", "gdal-bin")
-    place = {"AWS_S3_ENDPOINT": server.endpoint.removeprefix("http://"), "AWS_HTTPS": "NO", "AWS_VIRTUAL_HOSTING": "FALSE"}
+    place = {
+        "AWS_S3_ENDPOINT": server.endpoint.removeprefix("http://"),
+        "AWS_HTTPS": "NO",
+        "AWS_VIRTUAL_HOSTING": "FALSE",
+    }
     environment = {**environment, **place, "CPL_VSIL_USE_TEMP_FILE_FOR_RANDOM_WRITE": "YES"}
-    run(environment, "gdal_create", "-outsize", "3000", "3000", "-bands", "1", "-burn", "7", str(tmp_path / "map.tif"))
-    run(environment, "gdal_translate", "-q", "-of", "COG", str(tmp_path / "map.tif"), f"/vsis3/{bucket}/a map.tif")
-    assert "STATISTICS_MEAN=7" in run(environment, "gdalinfo", "-stats", f"/vsis3/{bucket}/a map.tif")
+    run(
+        environment,
+        "gdal_create",
+        "-outsize",
+        "3000",
+        "3000",
+        "-bands",
+        "1",
+        "-burn",
+        "7",
+        str(tmp_path / "map.tif"),
+    )
+    run(
+        environment,
+        "gdal_translate",
+        "-q",
+        "-of",
+        "COG",
+        str(tmp_path / "map.tif"),
+        f"/vsis3/{bucket}/a map.tif",
+    )
+    assert "STATISTICS_MEAN=7" in run(
+        environment, "gdalinfo", "-stats", f"/vsis3/{bucket}/a map.tif"
+    )
 
 
 def test_duplicity(needs, environment, bucket, tmp_path):
     needs("duplicity", "duplicity")
     source, target = tree(tmp_path / "source", FILES), tmp_path / "target"
-    duplicity = ["duplicity", "--no-encryption", "--s3-endpoint-url", environment["AWS_ENDPOINT_URL"]]
+    duplicity = [
+        "duplicity",
+        "--no-encryption",
+        "--s3-endpoint-url",
+        environment["AWS_ENDPOINT_URL"],
+    ]
     url = f"boto3+s3://{bucket}/backup"
     # It needs the system's Python and its packages.
     environment = {**environment, "PATH": "/usr/bin:/bin"}
@@ -134,7 +181,12 @@ def test_duplicity(needs, environment, bucket, tmp_path):
 def test_davix(needs, environment, server, bucket, tmp_path):
     needs("davix-put", "davix")
     source, target = tree(tmp_path / "source", FILES) / "big.bin", tmp_path / "target"
-    keys = ["--s3accesskey", environment["AWS_ACCESS_KEY_ID"], "--s3secretkey", environment["AWS_SECRET_ACCESS_KEY"]]
+    keys = [
+        "--s3accesskey",
+        environment["AWS_ACCESS_KEY_ID"],
+        "--s3secretkey",
+        environment["AWS_SECRET_ACCESS_KEY"],
+    ]
     options = [*keys, "--s3region", environment["AWS_REGION"], "--s3alternate"]
     url = f"s3://{server.endpoint.removeprefix('http://')}/{bucket}/d"
     run(environment, "davix-put", *options, str(source), f"{url}/big")

@@ -1,8 +1,9 @@
 """SDKs of other languages, each with a program of its own.
 
-Every program makes a bucket, uploads small objects and parts, reads ranges, lists pages and versions, and deletes
-everything. It ends with an error if an answer is not as expected. To run one by hand: build it as below, set the
-variables that `ferrozone env` prints, and give it the name of a new bucket.
+Every program makes a bucket, uploads small objects and parts, reads ranges, lists pages and
+versions, and deletes everything. It ends with an error if an answer is not as expected. To run one
+by hand: build it as below, set the variables that `ferrozone env` prints, and give it the name of a
+new bucket.
 """
 
 import shutil
@@ -10,9 +11,9 @@ import subprocess
 
 import pytest
 
-from harness.running import run
 from clients.sdks.conftest import SOURCES
 from harness.clients import fresh_name
+from harness.running import run
 
 
 @pytest.fixture(scope="session")
@@ -84,6 +85,9 @@ def test_cpp(conda, installed, install, works):
 )
 def test_script(language, program, package, works):
     library = {"ruby": "-raws-sdk-s3", "perl": "-MNet::Amazon::S3"}[language]
-    if shutil.which(language) is None or subprocess.run([language, library, "-e", "1"], capture_output=True).returncode != 0:
+    if (
+        shutil.which(language) is None
+        or subprocess.run([language, library, "-e", "1"], capture_output=True).returncode != 0
+    ):
         pytest.skip(f"the system's package {package} is not installed")
     works(language, SOURCES / program)

@@ -5,8 +5,8 @@ import sqlite3
 
 import pytest
 
-from harness.running import read_tree, run, tree
 from harness.clients import fresh_name, keys_of, pattern, refusal
+from harness.running import read_tree, run, tree
 
 FILES = {"empty": b"", "deep/ü b+%.txt": b"x", "big.bin": pattern(20 << 20)}
 
@@ -39,14 +39,18 @@ def test_s5cmd(program, s3, tmp_path):
 def test_mc(program, environment, tmp_path):
     bucket = f"fz/{fresh_name()}"
     source, target = tree(tmp_path / "source", FILES), tmp_path / "target"
-    keys = [environment[name] for name in ("AWS_ENDPOINT_URL", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")]
+    keys = [
+        environment[name]
+        for name in ("AWS_ENDPOINT_URL", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+    ]
     program("mc", "alias", "set", "fz", *keys)
     program("mc", "mb", "--with-lock", bucket)
     program("mc", "mirror", source, f"{bucket}/tree")
     program("mc", "mirror", f"{bucket}/tree", target)
     assert read_tree(target) == FILES
     assert program("mc", "diff", source, f"{bucket}/tree") == ""
-    # A pipe has no known length. Its parts have checksums, and the last request has the checksum of those.
+    # A pipe has no known length. Its parts have checksums, and the last request has the checksum of
+    # those.
     program("mc", "pipe", f"{bucket}/piped", input="from a pipe")
     assert program("mc", "cat", f"{bucket}/piped") == "from a pipe"
     program("mc", "rm", f"{bucket}/piped")

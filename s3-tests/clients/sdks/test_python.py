@@ -8,8 +8,8 @@ import urllib.request
 
 import pytest
 
-from harness.running import read_tree, run, tree
 from harness.clients import body_of, keys_of, pattern, put
+from harness.running import read_tree, run, tree
 
 BIG = pattern(12 << 20)
 ROWS = 200_000
@@ -66,13 +66,22 @@ def test_aiobotocore(bucket):
 
     async def work():
         async with session.create_client("s3") as client:
-            await asyncio.gather(*(client.put_object(Bucket=bucket, Key=f"{n:02}", Body=b"x" * n) for n in range(40)))
-            pages = [page async for page in client.get_paginator("list_objects_v2").paginate(Bucket=bucket, PaginationConfig={"PageSize": 7})]
+            await asyncio.gather(
+                *(client.put_object(Bucket=bucket, Key=f"{n:02}", Body=b"x" * n) for n in range(40))
+            )
+            pages = [
+                page
+                async for page in client.get_paginator("list_objects_v2").paginate(
+                    Bucket=bucket, PaginationConfig={"PageSize": 7}
+                )
+            ]
             objects = [{"Key": entry["Key"]} for page in pages for entry in page["Contents"]]
             assert (len(pages), len(objects)) == (6, 40)
             answer = await client.get_object(Bucket=bucket, Key="39", Range="bytes=30-")
             assert await answer["Body"].read() == b"x" * 9
-            assert "Errors" not in await client.delete_objects(Bucket=bucket, Delete={"Objects": objects})
+            assert "Errors" not in await client.delete_objects(
+                Bucket=bucket, Delete={"Objects": objects}
+            )
 
     asyncio.run(work())
 
@@ -85,7 +94,12 @@ def test_obstore(environment, bucket):
     store = S3Store(bucket, client_options={"allow_http": True})
     store.put("d/big", io.BytesIO(BIG), chunk_size=5 << 20, use_multipart=True)
     assert bytes(store.get_range("d/big", start=5, length=10)) == BIG[5:15]
-    store.put("d/a b+ü", b"small", attributes={"Content-Type": "text/css", "colour": "green"}, tags={"a": "b"})
+    store.put(
+        "d/a b+ü",
+        b"small",
+        attributes={"Content-Type": "text/css", "colour": "green"},
+        tags={"a": "b"},
+    )
     assert store.get("d/a b+ü").attributes == {"Content-Type": "text/css", "colour": "green"}
     store.copy("d/big", "d/copy")
     store.rename("d/copy", "d/moved")
@@ -97,7 +111,9 @@ def test_obstore(environment, bucket):
     store.put("lock", b"2", mode={"e_tag": first["e_tag"]})
     with pytest.raises(obstore.exceptions.PreconditionError):
         store.put("lock", b"3", mode={"e_tag": first["e_tag"]})
-    with urllib.request.urlopen(obstore.sign(store, "GET", "lock", datetime.timedelta(minutes=1))) as answer:
+    with urllib.request.urlopen(
+        obstore.sign(store, "GET", "lock", datetime.timedelta(minutes=1))
+    ) as answer:
         assert answer.read() == b"2"
     store.delete([*names, "lock"])
     assert list(store.list()) == []
@@ -113,7 +129,12 @@ def test_opendal(bucket, server):
             file.write(BIG[at : at + (1 << 20)])
     assert files.read("d/big") == BIG
     files.copy("d/big", "copy")
-    assert sorted(entry.path for entry in files.list("", recursive=True)) == ["copy", "d/", "d/a b+ü", "d/big"]
+    assert sorted(entry.path for entry in files.list("", recursive=True)) == [
+        "copy",
+        "d/",
+        "d/a b+ü",
+        "d/big",
+    ]
     for name in ("copy", "d/a b+ü", "d/big", "d/"):
         files.delete(name)
     assert list(files.list("", recursive=True)) == []
@@ -128,7 +149,11 @@ def test_polars(bucket):
     lazy = polars.scan_parquet(f"s3://{bucket}/*.parquet", storage_options=options)
     assert lazy.filter(polars.col("n") >= ROWS - 9).collect().height == 9
     lazy.sink_csv(f"s3://{bucket}/numbers.csv", storage_options=options)
-    assert polars.scan_csv(f"s3://{bucket}/numbers.csv", storage_options=options).collect().equals(numbers)
+    assert (
+        polars.scan_csv(f"s3://{bucket}/numbers.csv", storage_options=options)
+        .collect()
+        .equals(numbers)
+    )
 
 
 def test_duckdb(bucket, server, environment):
@@ -139,11 +164,16 @@ def test_duckdb(bucket, server, environment):
     database.execute(f"LOAD '{extension}'")
     keys = f"KEY_ID '{environment['AWS_ACCESS_KEY_ID']}', SECRET '{environment['AWS_SECRET_ACCESS_KEY']}'"
     address = server.endpoint.removeprefix("http://")
-    database.execute(f"CREATE SECRET (TYPE s3, ENDPOINT '{address}', URL_STYLE 'path', USE_SSL false, {keys})")
+    database.execute(
+        f"CREATE SECRET (TYPE s3, ENDPOINT '{address}', URL_STYLE 'path', USE_SSL false, {keys})"
+    )
     numbers = f"SELECT range AS n, range % 4 AS part FROM range({ROWS})"
     database.execute(f"COPY ({numbers}) TO 's3://{bucket}/a b+ü.parquet'")
     database.execute(f"COPY ({numbers}) TO 's3://{bucket}/set' (FORMAT parquet, PARTITION_BY part)")
-    for files, condition, count in (("a b+ü.parquet", "n > 9", ROWS - 10), ("set/*/*.parquet", "part = 2", ROWS // 4)):
+    for files, condition, count in (
+        ("a b+ü.parquet", "n > 9", ROWS - 10),
+        ("set/*/*.parquet", "part = 2", ROWS // 4),
+    ):
         query = f"SELECT count(*) FROM read_parquet('s3://{bucket}/{files}') WHERE {condition}"
         assert database.execute(query).fetchone() == (count,)
 
@@ -151,7 +181,11 @@ def test_duckdb(bucket, server, environment):
 def test_pyiceberg(bucket, server, environment, tmp_path):
     pyarrow = pytest.importorskip("pyarrow")
     catalogs = pytest.importorskip("pyiceberg.catalog.sql")
-    where = {"uri": f"sqlite:///{tmp_path}/catalog.db", "warehouse": f"s3://{bucket}/lake", "s3.endpoint": server.endpoint}
+    where = {
+        "uri": f"sqlite:///{tmp_path}/catalog.db",
+        "warehouse": f"s3://{bucket}/lake",
+        "s3.endpoint": server.endpoint,
+    }
     catalog = catalogs.SqlCatalog("test", **where)
     catalog.create_namespace("n")
     rows = pyarrow.table({"n": list(range(1000))})
@@ -166,8 +200,12 @@ def test_zarr(bucket):
     zarr = pytest.importorskip("zarr")
     from obstore.store import S3Store
 
-    store = zarr.storage.ObjectStore(S3Store(bucket, prefix="zarr", client_options={"allow_http": True}))
-    array = zarr.create_array(store=store, name="a", shape=(1000, 1000), chunks=(250, 250), dtype="i4")
+    store = zarr.storage.ObjectStore(
+        S3Store(bucket, prefix="zarr", client_options={"allow_http": True})
+    )
+    array = zarr.create_array(
+        store=store, name="a", shape=(1000, 1000), chunks=(250, 250), dtype="i4"
+    )
     array[:, 7] = range(1000)
     assert zarr.open_group(store, mode="r")["a"][500, 7] == 500
 
@@ -177,7 +215,9 @@ def test_awswrangler(bucket, s3):
     rows = pandas.DataFrame({"n": range(900), "part": [n % 3 for n in range(900)]})
     place = dict(path=f"s3://{bucket}/set/", dataset=True)
     wrangler.s3.to_parquet(rows, **place, partition_cols=["part"])
-    wrangler.s3.to_parquet(rows[:300], **place, partition_cols=["part"], mode="overwrite_partitions")
+    wrangler.s3.to_parquet(
+        rows[:300], **place, partition_cols=["part"], mode="overwrite_partitions"
+    )
     assert len(wrangler.s3.read_parquet(**place)) == 300
     wrangler.s3.merge_datasets(place["path"], f"s3://{bucket}/copy/")
     wrangler.s3.delete_objects(place["path"])
@@ -227,16 +267,30 @@ def test_dvc(environment, bucket, server, s3, tmp_path):
         dvc pull
     """
     run({**environment, "DVC_NO_ANALYTICS": "1"}, "sh", "-ec", commands, cwd=tmp_path)
-    assert read_tree(tmp_path / "data") == {name.removeprefix("data/"): body for name, body in files.items()}
+    assert read_tree(tmp_path / "data") == {
+        name.removeprefix("data/"): body for name, body in files.items()
+    }
     assert len(keys_of(s3, bucket)) == len(files) + 1
 
 
 def test_s4cmd(environment, bucket, s3, tmp_path):
     pytest.importorskip("boto3")
-    source, target = tree(tmp_path / "source", {"a": b"a", "d/b+ü": b"b", "big": BIG}), tmp_path / "target"
+    source, target = (
+        tree(tmp_path / "source", {"a": b"a", "d/b+ü": b"b", "big": BIG}),
+        tmp_path / "target",
+    )
     put(s3, bucket, "other", b"")
-    s4cmd = ["s4cmd.py", "--endpoint-url", environment["AWS_ENDPOINT_URL"], "--multipart-split-size", str(5 << 20)]
-    keys = {"S3_ACCESS_KEY": environment["AWS_ACCESS_KEY_ID"], "S3_SECRET_KEY": environment["AWS_SECRET_ACCESS_KEY"]}
+    s4cmd = [
+        "s4cmd.py",
+        "--endpoint-url",
+        environment["AWS_ENDPOINT_URL"],
+        "--multipart-split-size",
+        str(5 << 20),
+    ]
+    keys = {
+        "S3_ACCESS_KEY": environment["AWS_ACCESS_KEY_ID"],
+        "S3_SECRET_KEY": environment["AWS_SECRET_ACCESS_KEY"],
+    }
     run({**environment, **keys}, *s4cmd, "dsync", "-r", str(source), f"s3://{bucket}/tree")
     run({**environment, **keys}, *s4cmd, "dsync", "-r", f"s3://{bucket}/tree", str(target))
     assert read_tree(target) == read_tree(source)

@@ -11,32 +11,38 @@ pub struct DatanodeConfig {
     pub disks: Vec<PathBuf>,
     /// The cluster. Disks of another cluster are refused.
     pub cluster: ClusterId,
-    /// Address of the internal listener, as SCM learns it. None if the datanode serves only its own process.
+    /// Address of the internal listener, as SCM learns it. None if the datanode serves only its own
+    /// process.
     pub address: Option<wire::host::HostPort>,
     /// Name of this machine, shown to people.
     pub node: String,
     /// The rack of this machine, for placement. Empty if racks do not matter.
     pub rack: String,
-    /// Maximum size of a container in bytes. A block that would end beyond it is refused. Ozone has 5 GiB too.
+    /// Maximum size of a container in bytes. A block that would end beyond it is refused. Ozone has
+    /// 5 GiB too.
     pub container_bytes_max: u64,
-    /// Number of bytes by which container files grow. 64 MiB keeps metadata writes rare. At most 1/256 of a small disk.
+    /// Number of bytes by which container files grow. 64 MiB keeps metadata writes rare. At most
+    /// 1/256 of a small disk.
     pub growth_step: u64,
-    /// Number of bytes left free on each disk. They are for the index, so that deletion works on a full disk. At most
-    /// 1/16 of a small disk.
+    /// Number of bytes left free on each disk. They are for the index, so that deletion works on a
+    /// full disk. At most 1/16 of a small disk.
     pub reserve_bytes: u64,
     /// Number of bytes that each disk's index may use for its cache.
     pub index_cache_bytes: usize,
     /// Maximum number of open files of sealed containers, over all disks.
     pub open_files_max: usize,
-    /// Maximum number of replicas copied from other datanodes at once. Few are enough, since SCM limits the bandwidth.
+    /// Maximum number of replicas copied from other datanodes at once. Few are enough, since SCM
+    /// limits the bandwidth.
     pub copies_max: usize,
-    /// How long, in milliseconds, a block may still be arriving after its container began to close. Then it is broken
-    /// off, so that one slow client does not keep other clients' blocks from being sealed and repaired. Half an hour is
-    /// enough for a whole block at 1.2 Mbit/s: a container also closes when it is full, and then nothing is wrong.
+    /// How long, in milliseconds, a block may still be arriving after its container began to close.
+    /// Then it is broken off, so that one slow client does not keep other clients' blocks from
+    /// being sealed and repaired. Half an hour is enough for a whole block at 1.2 Mbit/s: a
+    /// container also closes when it is full, and then nothing is wrong.
     pub closing_patience_ms: u64,
     /// Milliseconds between two updates of the index with new blocks, off the write path.
     pub index_flush_ms: u64,
-    /// Milliseconds between two checkpoints of the index. This limits what must be read again after a crash.
+    /// Milliseconds between two checkpoints of the index. This limits what must be read again after
+    /// a crash.
     pub index_checkpoint_ms: u64,
 }
 

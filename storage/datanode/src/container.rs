@@ -1,24 +1,29 @@
-//! One replica of a container: which space of its file is allocated, which blocks are durable, who is reading.
+//! One replica of a container: which space of its file is allocated, which blocks are durable, who
+//! is reading.
 //!
 //! ```text
 //! file: | header | seal | extent | extent | (hole) | extent | ... zeros, prepared | reserved |
 //!                                                   next_offset ^   zeroed_end ^   ^ allocated_end
 //! ```
 //!
-//! Space is allocated once and in order: an extent belongs to one write forever, even if that write fails. A write is
-//! listed in `writing` and `in_flight` until its bytes are synced. Then its block is in `recent` until the index has
-//! it. Readers pin a block, so that deletion punches only what no reader uses.
+//! Space is allocated once and in order: an extent belongs to one write forever, even if that write
+//! fails. A write is listed in `writing` and `in_flight` until its bytes are synced. Then its block
+//! is in `recent` until the index has it. Readers pin a block, so that deletion punches only what
+//! no reader uses.
 //!
-//! The extent of a long block begins as a hole and gets disk space as its bytes arrive ([`Reservation::back`]). So a
-//! client cannot fill the disk by announcing bytes that it never sends.
+//! The extent of a long block begins as a hole and gets disk space as its bytes arrive
+//! ([`Reservation::back`]). So a client cannot fill the disk by announcing bytes that it never
+//! sends.
 //!
 //! Lock order: `growth` before `state`, and the disk's index writer before `state`.
 //!
 //! Invariants:
 //! * A local id is written at most once, and never after it was deleted.
-//! * Zeros are written only at or above `zeroed_end`, under `growth`. No space there is allocated meanwhile.
+//! * Zeros are written only at or above `zeroed_end`, under `growth`. No space there is allocated
+//!   meanwhile.
 //!
-//! Not here: the bytes of extents (`write`, `read`), the sync (`group_commit`), deletion (`deletion`).
+//! Not here: the bytes of extents (`write`, `read`), the sync (`group_commit`), deletion
+//! (`deletion`).
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::{Range, RangeInclusive};
@@ -36,12 +41,14 @@ use crate::index::{ContainerRow, Extent, IndexBatch, IndexError};
 use crate::layout::ContainerLayout;
 use platform::disk::{BlockFile, OpenMode, is_of_process, write_zeros};
 
-/// Number of zero bytes written per hold of the growth lock. A writer that needs the lock waits no longer than that.
+/// Number of zero bytes written per hold of the growth lock. A writer that needs the lock waits no
+/// longer than that.
 const PREPARE_SLICE_BYTES: u64 = 256 << 10;
 /// Maximum number of bytes of disk space that a block gets before any of it has arrived.
 const UPFRONT_BYTES_MAX: u64 = 1 << 20;
-/// A longer block gets space for this many more bytes for each byte that has arrived, up to one growth step. The pieces
-/// grow quickly, so a block needs few of them and stays nearly contiguous on the disk.
+/// A longer block gets space for this many more bytes for each byte that has arrived, up to one
+/// growth step. The pieces grow quickly, so a block needs few of them and stays nearly contiguous
+/// on the disk.
 const AHEAD_FACTOR: u64 = 3;
 
 /// One replica on one disk.
@@ -52,7 +59,8 @@ pub(crate) struct Container {
     file: Mutex<Option<Arc<dyn BlockFile>>>,
     pub(crate) growth: Mutex<()>,
     pub(crate) state: Mutex<State>,
-    /// Whether the container has been closing for so long that writes still waiting for bytes must end.
+    /// Whether the container has been closing for so long that writes still waiting for bytes must
+    /// end.
     is_cut_short: platform::watch::Sender<bool>,
 }
 
@@ -64,7 +72,8 @@ pub(crate) struct State {
     pub(crate) allocated_end: u64,
     /// Whether the seal is durable.
     pub(crate) is_sealed: bool,
-    /// Whether it is closing, by SCM's order or after a crash. It is sealed once no write is under way.
+    /// Whether it is closing, by SCM's order or after a crash. It is sealed once no write is under
+    /// way.
     pub(crate) is_closing: bool,
     /// When closing began, on the steady clock. None until the first attempt to seal.
     pub(crate) closing_since_ns: Option<u64>,
@@ -72,14 +81,17 @@ pub(crate) struct State {
     pub(crate) is_full: bool,
     /// Whether the replica was dropped.
     pub(crate) is_dropped: bool,
-    /// Whether there is damage beyond single blocks: in the header, in rows of the index, in unreadable places.
+    /// Whether there is damage beyond single blocks: in the header, in rows of the index, in
+    /// unreadable places.
     pub(crate) is_damaged: bool,
-    /// Blocks whose stored bytes are damaged. Like `missing_blocks`, at most `UNREADABLE_BLOCKS_MAX`.
+    /// Blocks whose stored bytes are damaged. Like `missing_blocks`, at most
+    /// `UNREADABLE_BLOCKS_MAX`.
     pub(crate) damaged_blocks: BTreeSet<LocalId>,
-    /// Blocks that OM lists as live and that are not here. They do not make the replica unhealthy, because OM's list
-    /// may be old and the block just deleted.
+    /// Blocks that OM lists as live and that are not here. They do not make the replica unhealthy,
+    /// because OM's list may be old and the block just deleted.
     pub(crate) missing_blocks: BTreeSet<LocalId>,
-    /// Pages left by a crash that belong to no whole block. Not damage: as far as is known, none was acknowledged.
+    /// Pages left by a crash that belong to no whole block. Not damage: as far as is known, none
+    /// was acknowledged.
     pub(crate) suspect_pages: u64,
     /// The extents among them whose header can be read.
     pub(crate) suspects: Vec<(LocalId, Extent)>,
@@ -94,9 +106,11 @@ pub(crate) struct State {
     pub(crate) in_flight: BTreeMap<u64, LocalId>,
     /// Durable blocks that are not in the index yet.
     pub(crate) recent: BTreeMap<LocalId, Extent>,
-    /// Ids that must not be written, because their blocks were deleted. Used only while the container is open.
+    /// Ids that must not be written, because their blocks were deleted. Used only while the
+    /// container is open.
     pub(crate) deleted: HashSet<LocalId>,
-    /// Extents of deleted blocks that are still to be punched, perhaps after their last reader has finished.
+    /// Extents of deleted blocks that are still to be punched, perhaps after their last reader has
+    /// finished.
     pub(crate) to_punch: Vec<(LocalId, Extent)>,
     /// Number of readers by block.
     pub(crate) pins: HashMap<LocalId, u32>,
@@ -113,12 +127,14 @@ impl State {
         }
     }
 
-    /// Returns whether damage is known. A replica is healthy again once its damaged blocks are deleted.
+    /// Returns whether damage is known. A replica is healthy again once its damaged blocks are
+    /// deleted.
     pub(crate) fn is_unhealthy(&self) -> bool {
         self.is_damaged || !self.damaged_blocks.is_empty()
     }
 
-    /// Returns the offset below which every extent is in the index, in `recent`, or the remains of a failed write.
+    /// Returns the offset below which every extent is in the index, in `recent`, or the remains of
+    /// a failed write.
     pub(crate) fn accounted_end(&self) -> u64 {
         self.in_flight.first_key_value().map_or(self.next_offset, |(offset, _)| *offset)
     }
@@ -168,7 +184,8 @@ impl Container {
             return Ok(file.clone());
         }
         let opened = self.disk.io.open(&file_name(self.id()), OpenMode::Existing);
-        // The file of a dropped replica is gone, or another replica's file has its name. The disk is fine.
+        // The file of a dropped replica is gone, or another replica's file has its name. The disk
+        // is fine.
         if self.state.lock().is_dropped {
             return Err(BlockError::NoContainer(self.id()));
         }
@@ -179,7 +196,8 @@ impl Container {
         Ok(file)
     }
 
-    /// Closes the file if nothing more will be written to it; returns whether it did. Reads under way keep it open.
+    /// Closes the file if nothing more will be written to it; returns whether it did. Reads under
+    /// way keep it open.
     pub(crate) fn close_file_if_sealed(&self) -> bool {
         let is_idle = {
             let state = self.state.lock();
@@ -193,7 +211,8 @@ impl Container {
 
     /// Ends the writes that still wait for bytes from their clients.
     pub(crate) fn cut_short(&self) {
-        if self.is_cut_short.send_if_modified(|is_cut_short| !std::mem::replace(is_cut_short, true)) {
+        if self.is_cut_short.send_if_modified(|is_cut_short| !std::mem::replace(is_cut_short, true))
+        {
             tracing::info!(container = %self.id(), "closing for too long: breaking off blocks that are still arriving");
         }
     }
@@ -238,7 +257,8 @@ impl Container {
         is_exact: bool,
         may_block: bool,
     ) -> Result<Begin, BlockError> {
-        // After the look in `recent`: a block enters the index before it leaves `recent`, so one of them finds it.
+        // After the look in `recent`: a block enters the index before it leaves `recent`, so one of
+        // them finds it.
         let existing = self.disk.index.block(self.id(), local);
         if let Some(extent) = existing.map_err(|error| BlockError::Index(error.to_string()))? {
             return Ok(Begin::Exists(extent));
@@ -261,17 +281,27 @@ impl Container {
             reserved,
             is_exact,
         };
-        let mut reservation =
-            Reservation { container: self.clone(), header, offset, size, backed_end, is_settled: false };
+        let mut reservation = Reservation {
+            container: self.clone(),
+            header,
+            offset,
+            size,
+            backed_end,
+            is_settled: false,
+        };
         if is_sparse {
             reservation.release_surplus()?;
         }
         Ok(Begin::Reserved(reservation))
     }
 
-    /// Like [`Self::allocate`], but makes the file longer without taking disk space. Also returns up to where the extent
-    /// has space already. It blocks.
-    fn allocate_sparse(self: &Arc<Self>, local: LocalId, size: u64) -> Result<(u64, u64), BlockError> {
+    /// Like [`Self::allocate`], but makes the file longer without taking disk space. Also returns
+    /// up to where the extent has space already. It blocks.
+    fn allocate_sparse(
+        self: &Arc<Self>,
+        local: LocalId,
+        size: u64,
+    ) -> Result<(u64, u64), BlockError> {
         let file = self.file()?;
         let _growth = self.growth.lock();
         let (backed_end, lacking) = {
@@ -285,8 +315,8 @@ impl Container {
             return Err(BlockError::DiskFull);
         }
 
-        // Recovery recognises only extents that end within the file. This repeats if small blocks took space meanwhile,
-        // which they can do only below `zeroed_end`.
+        // Recovery recognises only extents that end within the file. This repeats if small blocks
+        // took space meanwhile, which they can do only below `zeroed_end`.
         loop {
             let mut state = self.state.lock();
             self.check_fit(&mut state, size)?;
@@ -303,7 +333,8 @@ impl Container {
         }
     }
 
-    /// Returns the offset of `size` bytes that belong to this write forever, or None if that would block and must not.
+    /// Returns the offset of `size` bytes that belong to this write forever, or None if that would
+    /// block and must not.
     fn allocate(
         self: &Arc<Self>,
         local: LocalId,
@@ -358,8 +389,8 @@ impl Container {
         Ok(Some(take(&mut state, local, size)))
     }
 
-    /// Refuses a block that does not fit and marks the container as full. The first block always fits; otherwise a
-    /// container smaller than one block would refuse forever.
+    /// Refuses a block that does not fit and marks the container as full. The first block always
+    /// fits; otherwise a container smaller than one block would refuse forever.
     fn check_fit(&self, state: &mut State, size: u64) -> Result<(), BlockError> {
         if let Some(why) = state.refusal() {
             return Err(BlockError::Refused(self.id(), why));
@@ -381,7 +412,8 @@ impl Container {
         }
         let step = self.disk.growth_step();
         let file = self.file()?;
-        // Grow by a whole step if there is room. Else by just what is needed, so that a few last blocks still fit.
+        // Grow by a whole step if there is room. Else by just what is needed, so that a few last
+        // blocks still fit.
         for target in [end.next_multiple_of(step), end] {
             if !self.disk.has_room(target - from)? {
                 continue;
@@ -399,8 +431,8 @@ impl Container {
         Err(BlockError::DiskFull)
     }
 
-    /// Writes zeros ahead of the next block, slice by slice, so that syncs of small blocks change no file metadata.
-    /// This is an optimisation: without room it stops silently.
+    /// Writes zeros ahead of the next block, slice by slice, so that syncs of small blocks change
+    /// no file metadata. This is an optimisation: without room it stops silently.
     pub(crate) fn prepare(self: &Arc<Self>) -> Result<(), BlockError> {
         let mut is_dirty = false;
         let file = self.file()?;
@@ -443,7 +475,8 @@ impl Container {
             *state.pins.entry(local).or_insert(0) += 1;
             state.recent.get(&local).copied()
         };
-        // Pinned before the look-up, so that a deletion that commits after the look-up finds the pin.
+        // Pinned before the look-up, so that a deletion that commits after the look-up finds the
+        // pin.
         let mut pinned = Pinned { container: self.clone(), local, extent: NOWHERE };
         pinned.extent = match recent {
             Some(extent) => extent,
@@ -451,7 +484,8 @@ impl Container {
                 Ok(Some(extent)) => extent,
                 Ok(None) => return Err(BlockError::NoBlock(self.block(local))),
                 Err(IndexError::Io { reason, .. }) => {
-                    let error = self.disk.read_failed("look up a block", std::io::Error::other(reason));
+                    let error =
+                        self.disk.read_failed("look up a block", std::io::Error::other(reason));
                     return Err(error);
                 }
                 Err(error) => {
@@ -464,8 +498,13 @@ impl Container {
         Ok(pinned)
     }
 
-    /// Pins a block whose extent is known. Copies need this: they also read blocks deleted since they began.
-    pub(crate) fn pin_known(self: &Arc<Self>, local: LocalId, extent: Extent) -> Result<Pinned, BlockError> {
+    /// Pins a block whose extent is known. Copies need this: they also read blocks deleted since
+    /// they began.
+    pub(crate) fn pin_known(
+        self: &Arc<Self>,
+        local: LocalId,
+        extent: Extent,
+    ) -> Result<Pinned, BlockError> {
         self.disk.check(self.id())?;
         let mut state = self.state.lock();
         if state.is_dropped {
@@ -502,12 +541,17 @@ impl Container {
     }
 
     /// Replaces what is known to be missing among the ids of the range `among`.
-    pub(crate) fn set_missing(self: &Arc<Self>, among: RangeInclusive<LocalId>, missing: Vec<LocalId>) {
+    pub(crate) fn set_missing(
+        self: &Arc<Self>,
+        among: RangeInclusive<LocalId>,
+        missing: Vec<LocalId>,
+    ) {
         let has_changed = {
             let mut state = self.state.lock();
             let before = state.missing_blocks.clone();
             state.missing_blocks.retain(|local| !among.contains(local));
-            let room = UNREADABLE_BLOCKS_MAX - state.missing_blocks.len().min(UNREADABLE_BLOCKS_MAX);
+            let room =
+                UNREADABLE_BLOCKS_MAX - state.missing_blocks.len().min(UNREADABLE_BLOCKS_MAX);
             state.missing_blocks.extend(missing.into_iter().take(room));
             state.missing_blocks != before
         };
@@ -530,7 +574,8 @@ impl Container {
         }
     }
 
-    /// Handles a failed read of the file: marks the replica as unhealthy and checks whether the disk still works.
+    /// Handles a failed read of the file: marks the replica as unhealthy and checks whether the
+    /// disk still works.
     pub(crate) fn read_failed(self: &Arc<Self>, error: std::io::Error) -> BlockError {
         if !is_of_process(&error) {
             self.found_damage("its file cannot be read everywhere");
@@ -538,7 +583,8 @@ impl Container {
         self.disk.read_failed("read a container", error)
     }
 
-    /// Returns the row that the index should have once `deletion` is done. The caller holds the index writer.
+    /// Returns the row that the index should have once `deletion` is done. The caller holds the
+    /// index writer.
     pub(crate) fn row(&self, state: &State, deletion: Option<&Deletion<'_>>) -> ContainerRow {
         let mut row = ContainerRow {
             generation: self.header.generation,
@@ -558,7 +604,8 @@ impl Container {
         };
         if let Some(deletion) = deletion {
             let bytes: u64 = deletion.removed.iter().map(|(_, extent)| extent.length).sum();
-            let suspect: u64 = deletion.suspects.iter().map(|(_, extent)| extent.size / PAGE_BYTES).sum();
+            let suspect: u64 =
+                deletion.suspects.iter().map(|(_, extent)| extent.size / PAGE_BYTES).sum();
             row.used_bytes = row.used_bytes.saturating_sub(bytes);
             row.block_count = row.block_count.saturating_sub(deletion.removed.len() as u64);
             row.suspect_pages = row.suspect_pages.saturating_sub(suspect);
@@ -567,19 +614,27 @@ impl Container {
         row
     }
 
-    /// Adds to `batch` what the index lacks, and returns the ids of those blocks. The caller holds the index writer.
-    pub(crate) fn collect(&self, batch: &mut IndexBatch, deletion: Option<&Deletion<'_>>) -> Vec<LocalId> {
+    /// Adds to `batch` what the index lacks, and returns the ids of those blocks. The caller holds
+    /// the index writer.
+    pub(crate) fn collect(
+        &self,
+        batch: &mut IndexBatch,
+        deletion: Option<&Deletion<'_>>,
+    ) -> Vec<LocalId> {
         let state = self.state.lock();
         if state.is_dropped {
             return Vec::new();
         }
         let locals: Vec<LocalId> = state.recent.keys().copied().collect();
-        batch.put_blocks.extend(state.recent.iter().map(|(local, extent)| (self.id(), *local, *extent)));
+        batch
+            .put_blocks
+            .extend(state.recent.iter().map(|(local, extent)| (self.id(), *local, *extent)));
         batch.put_containers.push((self.id(), self.row(&state, deletion)));
         locals
     }
 
-    /// Updates the state after a commit of what [`Self::collect`] returned. The caller holds the index writer.
+    /// Updates the state after a commit of what [`Self::collect`] returned. The caller holds the
+    /// index writer.
     pub(crate) fn collected(&self, locals: &[LocalId], deletion: Option<&Deletion<'_>>) {
         let mut state = self.state.lock();
         for local in locals {
@@ -594,7 +649,8 @@ impl Container {
         state.suspects.retain(|suspect| !deletion.suspects.contains(suspect));
     }
 
-    /// Returns the report for SCM. A full container reports its size limit as written, so that SCM closes it.
+    /// Returns the report for SCM. A full container reports its size limit as written, so that SCM
+    /// closes it.
     pub(crate) fn report(&self) -> ReplicaReport {
         let state = self.state.lock();
         ReplicaReport {
@@ -629,7 +685,8 @@ impl Container {
 /// The generation that SCM opens containers with. Copies have higher ones.
 pub(crate) const FIRST_GENERATION: Generation = Generation(1);
 
-const NOWHERE: Extent = Extent { offset: 0, size: 0, length: 0, digest: wire::chunk::BlockDigest(0) };
+const NOWHERE: Extent =
+    Extent { offset: 0, size: 0, length: 0, digest: wire::chunk::BlockDigest(0) };
 
 fn take(state: &mut State, local: LocalId, size: u64) -> u64 {
     let offset = state.next_offset;
@@ -639,7 +696,8 @@ fn take(state: &mut State, local: LocalId, size: u64) -> u64 {
     offset
 }
 
-/// Returns the name of a container's file: its id in hexadecimal. Names must not depend on outside input.
+/// Returns the name of a container's file: its id in hexadecimal. Names must not depend on outside
+/// input.
 pub(crate) fn file_name(container: ContainerId) -> String {
     format!("{:016x}.container", container.0)
 }
@@ -651,7 +709,8 @@ pub(crate) fn container_of(name: &str) -> Option<ContainerId> {
     (file_name(id) == name).then_some(id)
 }
 
-/// Space allocated to one write. Dropping this before the write is durable undoes the write and punches its bytes.
+/// Space allocated to one write. Dropping this before the write is durable undoes the write and
+/// punches its bytes.
 pub(crate) struct Reservation {
     pub(crate) container: Arc<Container>,
     pub(crate) header: ExtentHeader,
@@ -667,20 +726,23 @@ impl Reservation {
         self.header.block.local
     }
 
-    /// Frees the space beyond [`UPFRONT_BYTES_MAX`] that the file had reserved for small blocks. They will reserve as much
-    /// again, so each stalled block would otherwise hold a whole growth step.
+    /// Frees the space beyond [`UPFRONT_BYTES_MAX`] that the file had reserved for small blocks.
+    /// They will reserve as much again, so each stalled block would otherwise hold a whole growth
+    /// step.
     fn release_surplus(&mut self) -> Result<(), BlockError> {
         let kept_end = self.offset + UPFRONT_BYTES_MAX;
         if self.backed_end > kept_end {
             let punched = self.container.file()?.punch(kept_end, self.backed_end - kept_end);
-            punched.map_err(|error| self.container.disk.io_failed("free space ahead of a block", error))?;
+            punched.map_err(|error| {
+                self.container.disk.io_failed("free space ahead of a block", error)
+            })?;
             self.backed_end = kept_end;
         }
         Ok(())
     }
 
-    /// Takes disk space for a range of the file that is about to be written, and for some bytes after it. Ranges must come
-    /// in ascending order. The disk's reserve stays free.
+    /// Takes disk space for a range of the file that is about to be written, and for some bytes
+    /// after it. Ranges must come in ascending order. The disk's reserve stays free.
     pub(crate) fn back(&mut self, range: Range<u64>) -> Result<(), BlockError> {
         if range.end <= self.backed_end {
             return Ok(());
@@ -691,7 +753,8 @@ impl Reservation {
         let from = range.start.max(self.backed_end);
         let to = (range.end + ahead).min(self.offset + self.size);
 
-        // Without the lock, many blocks could count on the same free space and together use up the reserve.
+        // Without the lock, many blocks could count on the same free space and together use up the
+        // reserve.
         let file = self.container.file()?;
         let _growth = self.container.growth.lock();
         if !disk.has_room(to - from)? {

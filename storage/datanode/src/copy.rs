@@ -1,19 +1,24 @@
-//! Copies a replica from another datanode: receives it, writes it, reads it back and takes it into service.
+//! Copies a replica from another datanode: receives it, writes it, reads it back and takes it into
+//! service.
 //!
 //! ```text
 //! ordered -> waiting for a free slot -> receiving into <id>.copy -> synced -> read back -> sealed
 //!         -> renamed to <id>.container -> in the index, reported as CopyVerified
 //! ```
 //!
-//! A copy's extents lie side by side in the order of their block ids, with the chunk CRCs of the first writer. It is
-//! served only once it has its final name; before that, a restart removes it. The file is sealed before it is renamed,
-//! so a copy with its final name is verified, even if a crash kept its rows out of the index: then the next start reads
-//! the whole file. The seal stores the deletion number that the copy inherits.
+//! A copy's extents lie side by side in the order of their block ids, with the chunk CRCs of the
+//! first writer. It is served only once it has its final name; before that, a restart removes it.
+//! The file is sealed before it is renamed, so a copy with its final name is verified, even if a
+//! crash kept its rows out of the index: then the next start reads the whole file. The seal stores
+//! the deletion number that the copy inherits.
 //!
 //! Invariants:
-//! * A copy becomes a replica only after it was read back from the medium and matched the source's digests.
-//! * An older replica of the container stays until the new one is verified and durably has its final name.
-//! * A copy that fails before its file has the final name leaves nothing behind but a report to SCM.
+//! * A copy becomes a replica only after it was read back from the medium and matched the source's
+//!   digests.
+//! * An older replica of the container stays until the new one is verified and durably has its
+//!   final name.
+//! * A copy that fails before its file has the final name leaves nothing behind but a report to
+//!   SCM.
 //!
 //! Not here: the sending end (`fetch`), when to copy what (SCM).
 
@@ -39,7 +44,8 @@ use crate::container::{Container, State, file_name};
 use crate::disk::Disk;
 use crate::error::BlockError;
 use crate::extent::{
-    ContainerHeader, ExtentHeader, ExtentTrailer, PAGE_BYTES, Salt, decode_seal, encode_crcs, encode_seal,
+    ContainerHeader, ExtentHeader, ExtentTrailer, PAGE_BYTES, Salt, decode_seal, encode_crcs,
+    encode_seal,
 };
 use crate::index::{Extent, IndexBatch};
 use crate::layout::{ContainerLayout, LAYOUT_CURRENT, layout};
@@ -50,11 +56,13 @@ use crate::write::check_run;
 
 /// Suffix of the file name of a copy that is not verified yet.
 pub(crate) const COPY_SUFFIX: &str = ".copy";
-/// Maximum number of copies remembered: running, waiting and failed ones. SCM repeats orders that found no place.
+/// Maximum number of copies remembered: running, waiting and failed ones. SCM repeats orders that
+/// found no place.
 const COPIES_MAX: usize = 64;
 /// A copy fails if its source sends nothing for this long.
 const SILENCE: Duration = Duration::from_secs(30);
-/// An order for a copy that failed less than this long ago is ignored: SCM sent it before it knew of the failure.
+/// An order for a copy that failed less than this long ago is ignored: SCM sent it before it knew
+/// of the failure.
 const RETRY_NS: u64 = 10 * 1_000_000_000;
 /// How long a throttled copy sleeps before it checks again whether it was cancelled.
 const THROTTLE_SLICE: Duration = Duration::from_millis(500);
@@ -64,7 +72,8 @@ const WRITE_BYTES: usize = 1 << 20;
 const TELL_BYTES: u64 = 8 << 20;
 /// Maximum number of block rows per commit when a copy is entered into the index.
 const ROWS_PER_COMMIT: usize = 4096;
-/// Maximum number of bytes an extent takes beyond its data and chunk list: header, trailer and rounding.
+/// Maximum number of bytes an extent takes beyond its data and chunk list: header, trailer and
+/// rounding.
 const EXTENT_EXTRA_BYTES: u64 = 64 + 64 + 4 + PAGE_BYTES;
 
 /// An order of SCM to copy a replica.
@@ -91,7 +100,8 @@ pub(crate) struct Copies {
 struct Copy {
     report: ReplicaReport,
     is_cancelled: bool,
-    /// The copy's current share of the bandwidth; 0 for no limit. SCM sends a new one when other copies begin or end.
+    /// The copy's current share of the bandwidth; 0 for no limit. SCM sends a new one when other
+    /// copies begin or end.
     bytes_per_second: u64,
     /// When the copy failed, on the steady clock.
     failed_at_ns: Option<u64>,
@@ -102,7 +112,8 @@ struct Copy {
 pub(crate) enum Taken {
     /// Start the copy.
     Begin,
-    /// Nothing: the copy is running or has just failed, and its report says so, or there are too many copies.
+    /// Nothing: the copy is running or has just failed, and its report says so, or there are too
+    /// many copies.
     Known,
 }
 
@@ -128,7 +139,8 @@ impl Copies {
                 return Taken::Known;
             }
         } else if copies.len() >= COPIES_MAX {
-            let failed = copies.iter().find(|(_, copy)| copy.failed_at_ns.is_some()).map(|(id, _)| *id);
+            let failed =
+                copies.iter().find(|(_, copy)| copy.failed_at_ns.is_some()).map(|(id, _)| *id);
             let Some(failed) = failed else { return Taken::Known };
             copies.remove(&failed);
         }
@@ -152,7 +164,8 @@ impl Copies {
         Taken::Begin
     }
 
-    /// Cancels the container's copy if its generation is at most `generation`. Returns whether none is left running.
+    /// Cancels the container's copy if its generation is at most `generation`. Returns whether none
+    /// is left running.
     pub(crate) fn give_up(&self, container: ContainerId, generation: Generation) -> bool {
         let mut copies = self.copies.lock();
         match copies.get_mut(&container) {
@@ -191,7 +204,11 @@ impl Copies {
 
     fn check(&self, container: ContainerId) -> Result<(), BlockError> {
         let is_wanted = self.copies.lock().get(&container).is_some_and(|copy| !copy.is_cancelled);
-        if is_wanted { Ok(()) } else { Err(BlockError::Refused(container, "its copy is no longer wanted")) }
+        if is_wanted {
+            Ok(())
+        } else {
+            Err(BlockError::Refused(container, "its copy is no longer wanted"))
+        }
     }
 
     fn change(&self, container: ContainerId, change: impl FnOnce(&mut Copy)) {
@@ -202,7 +219,9 @@ impl Copies {
 
     /// Reports progress to SCM, which gives up copies that make none.
     fn tell(&self, node: &Node, container: ContainerId, received_bytes: u64) {
-        self.change(container, |copy| copy.report.condition = ReplicaCondition::Copying { received_bytes });
+        self.change(container, |copy| {
+            copy.report.condition = ReplicaCondition::Copying { received_bytes }
+        });
         node.changes.add(container);
     }
 
@@ -303,8 +322,14 @@ struct Pace {
 }
 
 impl Pace {
-    /// Waits until the bandwidth limit allows `bytes` to have been received. Fails if the copy is cancelled meanwhile.
-    async fn keep(&mut self, copies: &Copies, container: ContainerId, bytes: u64) -> Result<(), BlockError> {
+    /// Waits until the bandwidth limit allows `bytes` to have been received. Fails if the copy is
+    /// cancelled meanwhile.
+    async fn keep(
+        &mut self,
+        copies: &Copies,
+        container: ContainerId,
+        bytes: u64,
+    ) -> Result<(), BlockError> {
         loop {
             let now_ns = wire::clock::steady_ns();
             let share = copies.share(container);
@@ -334,7 +359,8 @@ struct Head {
     used_bytes: u64,
 }
 
-/// The file of a copy that is not verified yet. Dropping this removes the file unless it has its final name.
+/// The file of a copy that is not verified yet. Dropping this removes the file unless it has its
+/// final name.
 struct CopyFile {
     node: Arc<Node>,
     disk: Arc<Disk>,
@@ -408,7 +434,8 @@ impl CopyFile {
             disk: disk.clone(),
             node,
         };
-        // From here on, dropping `copy` removes the file. Allocating first makes a full disk fail early.
+        // From here on, dropping `copy` removes the file. Allocating first makes a full disk fail
+        // early.
         file.allocate(0, room.next_multiple_of(PAGE_BYTES)).map_err(failed)?;
         file.write_at(0, &[&header.encode()]).map_err(failed)?;
         Ok(copy)
@@ -445,12 +472,21 @@ impl CopyFile {
                 let is_all = self.current.is_none()
                     && self.extents.len() as u64 == self.head.block_count
                     && self.received == self.head.used_bytes;
-                if is_all { Ok(false) } else { Err(BlockError::Invalid("the replica is not whole")) }
+                if is_all {
+                    Ok(false)
+                } else {
+                    Err(BlockError::Invalid("the replica is not whole"))
+                }
             }
         }
     }
 
-    fn begin_block(&mut self, local: LocalId, length: u64, digest: BlockDigest) -> Result<(), BlockError> {
+    fn begin_block(
+        &mut self,
+        local: LocalId,
+        length: u64,
+        digest: BlockDigest,
+    ) -> Result<(), BlockError> {
         let is_next = self.current.is_none()
             && self.extents.last().is_none_or(|(last, _)| *last < local)
             && (self.extents.len() as u64) < self.head.block_count
@@ -467,7 +503,11 @@ impl CopyFile {
             is_exact: true,
         };
         let offset = self.position + self.buffer.len() as u64;
-        self.buffer.extend_from_slice(&self.layout.encode_header(&header, offset, &self.header.salt));
+        self.buffer.extend_from_slice(&self.layout.encode_header(
+            &header,
+            offset,
+            &self.header.salt,
+        ));
         self.current = Some(Incoming { header, offset, length, digest, crcs: Vec::new() });
         Ok(())
     }
@@ -511,7 +551,8 @@ impl CopyFile {
         Ok(())
     }
 
-    /// Completes a copy that was fully received: makes it durable, reads it back, seals it and takes it into service.
+    /// Completes a copy that was fully received: makes it durable, reads it back, seals it and
+    /// takes it into service.
     fn finish(mut self) -> Result<(), BlockError> {
         self.write_pages()?;
         let (id, end) = (self.id(), self.position);
@@ -534,7 +575,8 @@ impl CopyFile {
         self.install(end)
     }
 
-    /// Syncs the file without the lock of `Disk::sync`: this takes long, and no other write is acknowledged by it.
+    /// Syncs the file without the lock of `Disk::sync`: this takes long, and no other write is
+    /// acknowledged by it.
     fn sync(&self) -> Result<(), BlockError> {
         self.disk.check(self.id())?;
         self.file.sync_all().map_err(|error| {
@@ -551,7 +593,9 @@ impl CopyFile {
     /// Reads every byte from the medium and compares it with the source's digests.
     fn verify(&self) -> Result<(), BlockError> {
         let id = self.id();
-        self.file.drop_cached(u64::MAX).map_err(|error| self.disk.io_failed("read a copy back", error))?;
+        self.file
+            .drop_cached(u64::MAX)
+            .map_err(|error| self.disk.io_failed("read a copy back", error))?;
         let page = self.read_back(0, PAGE_BYTES as usize)?;
         if page != self.header.encode() {
             return Err(BlockError::Damaged(id, "the header of the copy is not what was written"));
@@ -568,12 +612,18 @@ impl CopyFile {
                 header.block == block && self.layout.extent_bytes(header.reserved) == extent.size
             });
             let Some(header) = header else {
-                return Err(BlockError::Corrupt(block, "its copy was not read back as it was written"));
+                return Err(BlockError::Corrupt(
+                    block,
+                    "its copy was not read back as it was written",
+                ));
             };
             let whole = read_whole(&*self.file, &self.header, self.layout, &header, extent.offset)
                 .map_err(|error| self.disk.read_failed("read a copy back", error))?;
             if whole != Some(*extent) {
-                return Err(BlockError::Corrupt(block, "its copy was not read back as it was written"));
+                return Err(BlockError::Corrupt(
+                    block,
+                    "its copy was not read back as it was written",
+                ));
             }
             read_back += extent.length;
             if read_back - told >= TELL_BYTES {
@@ -584,7 +634,8 @@ impl CopyFile {
         Ok(())
     }
 
-    /// Gives the file its final name. If the `older` replica is on the same disk, this replaces its file.
+    /// Gives the file its final name. If the `older` replica is on the same disk, this replaces its
+    /// file.
     fn rename(&self, older: Option<&Arc<Container>>) -> Result<(), BlockError> {
         let (id, disk) = (self.id(), &self.disk);
         let replaced = older.filter(|older| Arc::ptr_eq(&older.disk, disk));
@@ -593,7 +644,8 @@ impl CopyFile {
                 older.state.lock().is_dropped = is_dropped;
             }
         };
-        // Under this lock no deletion punches holes into the older replica, whose file could be the copy's by then.
+        // Under this lock no deletion punches holes into the older replica, whose file could be the
+        // copy's by then.
         let _writer = disk.index_writer.lock();
         mark(true);
         disk.io.rename(&copy_name(id), &file_name(id)).map_err(|error| {
@@ -602,7 +654,8 @@ impl CopyFile {
         })
     }
 
-    /// Gives the file its final name, enters its blocks into the index and adds it to the replicas in service.
+    /// Gives the file its final name, enters its blocks into the index and adds it to the replicas
+    /// in service.
     fn install(mut self, end: u64) -> Result<(), BlockError> {
         let (id, node, disk) = (self.id(), self.node.clone(), self.disk.clone());
         let failed = |error| disk.io_failed("name a copy", error);
@@ -612,15 +665,16 @@ impl CopyFile {
             let older = node.older_than(id, self.header.generation)?;
             self.rename(older.as_ref())?;
             self.is_named = true;
-            // Older replicas are dropped only now. A crash or an error before this leaves them as they were.
+            // Older replicas are dropped only now. A crash or an error before this leaves them as
+            // they were.
             disk.io
                 .sync_names()
                 .map_err(failed)
                 .map(|()| node.drop_older(&self.header, older.as_ref(), &disk))
         };
         wire::failpoint::hit("datanode_copy_named");
-        // `creating` is released here, since writing the rows may take seconds. No replica of this container can be
-        // created or dropped meanwhile, because its copy still counts as running.
+        // `creating` is released here, since writing the rows may take seconds. No replica of this
+        // container can be created or dropped meanwhile, because its copy still counts as running.
         let state = State {
             next_offset: end,
             zeroed_end: end,
@@ -632,11 +686,17 @@ impl CopyFile {
             ..State::default()
         };
         let extents = std::mem::take(&mut self.extents);
-        let container =
-            Arc::new(Container::new(self.header, self.layout, disk.clone(), self.file.clone(), state));
+        let container = Arc::new(Container::new(
+            self.header,
+            self.layout,
+            disk.clone(),
+            self.file.clone(),
+            state,
+        ));
         if let Err(error) = named.and_then(|()| enter(&container, &extents)) {
-            // The file is complete and has its name, so the next start will find it. Until then, the entry in `lost`
-            // prevents a second replica beside it and makes SCM have it dropped.
+            // The file is complete and has its name, so the next start will find it. Until then,
+            // the entry in `lost` prevents a second replica beside it and makes SCM have it
+            // dropped.
             let mut report = container.report();
             (report.condition, report.is_unhealthy) = (ReplicaCondition::Lost, true);
             node.lost.lock().insert(id, report);
@@ -673,7 +733,8 @@ impl Drop for CopyFile {
             return;
         }
         // If this fails, the next start removes the file.
-        let removed = self.disk.io.remove(&copy_name(self.id())).and_then(|()| self.disk.io.sync_names());
+        let removed =
+            self.disk.io.remove(&copy_name(self.id())).and_then(|()| self.disk.io.sync_names());
         if let Err(error) = removed {
             tracing::warn!(container = %self.id(), %error, "the file of a failed copy stays until the next start");
         }

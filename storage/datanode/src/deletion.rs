@@ -1,9 +1,10 @@
 //! Carries out SCM's orders to delete blocks, seal containers and drop replicas.
 //!
-//! A deletion has four steps, and a crash after any of them is safe. (1) One durable index commit removes the rows,
-//! writes intents with the extents, bars the ids and records the transaction's number, which is then reported as done.
-//! (2) Writes under way to those ids are refused. (3) After the last reader has finished, the extent is punched and the
-//! hole synced. (4) The intent is removed. Space is never reused, so punching again after a crash is harmless.
+//! A deletion has four steps, and a crash after any of them is safe. (1) One durable index commit
+//! removes the rows, writes intents with the extents, bars the ids and records the transaction's
+//! number, which is then reported as done. (2) Writes under way to those ids are refused. (3) After
+//! the last reader has finished, the extent is punched and the hole synced. (4) The intent is
+//! removed. Space is never reused, so punching again after a crash is harmless.
 //!
 //! Invariants:
 //! * An extent is punched only if its header names the block, or if it is all zeros already.
@@ -33,9 +34,10 @@ pub(crate) struct Deletion<'a> {
     pub(crate) suspects: Vec<(LocalId, Extent)>,
 }
 
-/// Deletes `blocks` durably; their space is freed once their readers have finished. Transactions must come in order,
-/// because the recorded number means that all earlier ones are done too. Those up to `purged` were done here even if
-/// the index that recorded them is lost: SCM forgets a transaction only after every replica has reported it.
+/// Deletes `blocks` durably; their space is freed once their readers have finished. Transactions
+/// must come in order, because the recorded number means that all earlier ones are done too. Those
+/// up to `purged` were done here even if the index that recorded them is lost: SCM forgets a
+/// transaction only after every replica has reported it.
 pub(crate) fn delete_blocks(
     container: &Arc<Container>,
     transaction: u64,
@@ -47,15 +49,19 @@ pub(crate) fn delete_blocks(
     {
         let _writer = disk.index_writer.lock();
         disk.check_index_room()?;
-        // The ids are barred before the look-up. Then a write that is settled later is refused, and one settled earlier
-        // is found. OM has freed the ids forever, so they stay barred even if the rest fails.
+        // The ids are barred before the look-up. Then a write that is settled later is refused, and
+        // one settled earlier is found. OM has freed the ids forever, so they stay barred even if
+        // the rest fails.
         let (recent, suspects) = {
             let mut state = container.state.lock();
             if state.deletion_done >= transaction {
                 return Ok(());
             }
             if state.deletion_done.max(purged) != transaction - 1 {
-                return Err(BlockError::Refused(container.id(), "an earlier deletion is not done here"));
+                return Err(BlockError::Refused(
+                    container.id(),
+                    "an earlier deletion is not done here",
+                ));
             }
             if !state.is_sealed {
                 state.deleted.extend(blocks);
@@ -68,15 +74,21 @@ pub(crate) fn delete_blocks(
         let mut removed = Vec::new();
         for (local, recent) in blocks.iter().zip(recent) {
             let indexed = disk.index.block(container.id(), *local);
-            // A damaged row does not tell what to punch. The block is deleted, but its space is not freed.
+            // A damaged row does not tell what to punch. The block is deleted, but its space is not
+            // freed.
             let extent = recent.or(indexed.unwrap_or(None));
             removed.extend(extent.map(|extent| (*local, extent)));
         }
         let to_punch = removed.iter().chain(&suspects);
         let mut batch = IndexBatch {
             remove_blocks: blocks.iter().map(|local| (container.id(), *local)).collect(),
-            put_intents: to_punch.map(|(local, extent)| (container.id(), *local, *extent)).collect(),
-            remove_suspects: suspects.iter().map(|(_, extent)| (container.id(), extent.offset)).collect(),
+            put_intents: to_punch
+                .map(|(local, extent)| (container.id(), *local, *extent))
+                .collect(),
+            remove_suspects: suspects
+                .iter()
+                .map(|(_, extent)| (container.id(), extent.offset))
+                .collect(),
             ..IndexBatch::default()
         };
         if !container.state.lock().is_sealed {
@@ -104,7 +116,12 @@ pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError
         if state.is_dropped || state.fetches > 0 {
             return Ok(());
         }
-        state.to_punch.iter().filter(|(local, _)| !state.pins.contains_key(local)).copied().collect()
+        state
+            .to_punch
+            .iter()
+            .filter(|(local, _)| !state.pins.contains_key(local))
+            .copied()
+            .collect()
     };
     if due.is_empty() {
         return Ok(());
@@ -127,8 +144,13 @@ pub(crate) fn punch_deleted(container: &Arc<Container>) -> Result<(), BlockError
     disk.flush_index_with(batch, false, None)
 }
 
-/// Checks that an extent belongs to the deleted block, so that a wrong index cannot destroy another block.
-fn is_punchable(container: &Arc<Container>, local: LocalId, extent: &Extent) -> Result<bool, BlockError> {
+/// Checks that an extent belongs to the deleted block, so that a wrong index cannot destroy another
+/// block.
+fn is_punchable(
+    container: &Arc<Container>,
+    local: LocalId,
+    extent: &Extent,
+) -> Result<bool, BlockError> {
     let layout = container.layout;
     let page = container
         .file()?
@@ -144,16 +166,19 @@ fn is_punchable(container: &Arc<Container>, local: LocalId, extent: &Extent) -> 
             && layout.extent_bytes(header.reserved) == extent.size
     });
     if !is_right {
-        container.found_damage("the extent of a deleted block does not begin with its header: kept");
+        container
+            .found_damage("the extent of a deleted block does not begin with its header: kept");
     }
     Ok(is_right)
 }
 
-/// Stops taking blocks and seals the container durably once no write is under way. Call it again until it is sealed.
+/// Stops taking blocks and seals the container durably once no write is under way. Call it again
+/// until it is sealed.
 ///
-/// Writes get some time to finish by themselves. Those whose bytes have not all arrived by then are broken off, because
-/// a container must be sealed on all its datanodes before it can be repaired, and a slow client may take hours for a
-/// block. A write that only waits for its sync is not broken off.
+/// Writes get some time to finish by themselves. Those whose bytes have not all arrived by then are
+/// broken off, because a container must be sealed on all its datanodes before it can be repaired,
+/// and a slow client may take hours for a block. A write that only waits for its sync is not broken
+/// off.
 pub(crate) fn close(container: &Arc<Container>) -> Result<(), BlockError> {
     let disk = &container.disk;
     disk.check(container.id())?;
@@ -177,10 +202,12 @@ pub(crate) fn close(container: &Arc<Container>) -> Result<(), BlockError> {
     seal(container)
 }
 
-/// Cuts off unused space and writes the seal. The index must be durable, and no write may be under way.
+/// Cuts off unused space and writes the seal. The index must be durable, and no write may be under
+/// way.
 pub(crate) fn seal(container: &Arc<Container>) -> Result<(), BlockError> {
     let disk = &container.disk;
-    // The lock keeps the file from being grown or zero-filled meanwhile. Later attempts see that it is sealed.
+    // The lock keeps the file from being grown or zero-filled meanwhile. Later attempts see that it
+    // is sealed.
     let _growth = container.growth.lock();
     let end = {
         let state = container.state.lock();
@@ -206,7 +233,8 @@ pub(crate) fn seal(container: &Arc<Container>) -> Result<(), BlockError> {
     disk.mark_dirty(container);
     disk.changed(container.id());
     tracing::info!(container = %container.id(), "container sealed");
-    // The seal bars every id, so single rows are not needed. This need not be durable: rows that reappear do no harm.
+    // The seal bars every id, so single rows are not needed. This need not be durable: rows that
+    // reappear do no harm.
     let _writer = disk.index_writer.lock();
     let batch = IndexBatch { clear_deleted: Some(container.id()), ..IndexBatch::default() };
     if let Err(error) = disk.flush_index_with(batch, false, None) {

@@ -1,4 +1,5 @@
-//! A disk in service: its files, its index, the writers waiting for its next sync, and whether it still works.
+//! A disk in service: its files, its index, the writers waiting for its next sync, and whether it
+//! still works.
 //!
 //! ```text
 //! DISK/ identity   whose disk it is       lock        held while the process lives
@@ -7,10 +8,11 @@
 //!       <id>.container                    one file per container
 //! ```
 //!
-//! Three loops serve a disk: one commits (`group_commit`), one updates the index, one zero-fills ahead. Each is a
-//! `platform::actor`, a thread in production. An input or output error takes the disk out of service until the process
-//! ends; only a few failed reads are tolerated. After an error it is unknown what the disk holds. Finding out means
-//! reading all of it past the page cache, which the next start does. Errors that say nothing about the disk
+//! Three loops serve a disk: one commits (`group_commit`), one updates the index, one zero-fills
+//! ahead. Each is a `platform::actor`, a thread in production. An input or output error takes the
+//! disk out of service until the process ends; only a few failed reads are tolerated. After an
+//! error it is unknown what the disk holds. Finding out means reading all of it past the page
+//! cache, which the next start does. Errors that say nothing about the disk
 //! (`platform::disk::is_of_process`) must therefore never count.
 //!
 //! Invariant: once [`Disk::is_failed`] is true, no write to this disk is answered with success.
@@ -45,19 +47,26 @@ use platform::task;
 pub(crate) const INDEX_NAME: &str = "index.redb";
 /// Name of the file that marks an orderly shutdown. It exists only until the next start.
 pub(crate) const CLEAN_NAME: &str = "clean";
-/// Name of a file that only takes up space. It is removed when the disk is full, to let the index record deletions.
+/// Name of a file that only takes up space. It is removed when the disk is full, to let the index
+/// record deletions.
 pub(crate) const BALLAST_NAME: &str = "ballast";
-/// Size of the ballast in bytes: enough for hundreds of deletion transactions. Small disks have less.
+/// Size of the ballast in bytes: enough for hundreds of deletion transactions. Small disks have
+/// less.
 const BALLAST_BYTES: u64 = 16 << 20;
-/// The index is not written with less free space than this: an error inside redb would take the disk out of service.
+/// The index is not written with less free space than this: an error inside redb would take the
+/// disk out of service.
 const INDEX_ROOM_BYTES: u64 = 1 << 20;
-/// Maximum number of bytes to zero-fill ahead: enough for seconds of small blocks, few enough to be written at once.
+/// Maximum number of bytes to zero-fill ahead: enough for seconds of small blocks, few enough to be
+/// written at once.
 const PREPARE_AHEAD_BYTES: u64 = 16 << 20;
-/// Length of the queue of wake-ups for the index loop. One waiting wake-up has the same effect as many.
+/// Length of the queue of wake-ups for the index loop. One waiting wake-up has the same effect as
+/// many.
 const KEEPER_QUEUE: usize = 1;
-/// Maximum number of containers waiting to be zero-filled. Others are left out, since their next writer asks again.
+/// Maximum number of containers waiting to be zero-filled. Others are left out, since their next
+/// writer asks again.
 const PREPARE_QUEUE: usize = 64;
-/// Maximum number of failed reads since the start of the process. After more, the disk leaves service.
+/// Maximum number of failed reads since the start of the process. After more, the disk leaves
+/// service.
 const READ_ERRORS_MAX: u64 = 64;
 /// Number of changes waiting for the index above which its loop is woken early.
 const RECENT_WAKE: usize = 4096;
@@ -83,7 +92,8 @@ pub(crate) struct Disk {
     changes: Arc<Changes>,
     is_stopping: AtomicBool,
     recent_count: AtomicUsize,
-    /// Since when the index holds commits that are not durable, on the steady clock; 0 if there are none.
+    /// Since when the index holds commits that are not durable, on the steady clock; 0 if there are
+    /// none.
     unsaved_since_ns: AtomicU64,
     keeper: mpsc::Sender<()>,
     preparer: mpsc::Sender<Option<Arc<Container>>>,
@@ -96,7 +106,8 @@ struct Inboxes {
     preparer: mpsc::Receiver<Option<Arc<Container>>>,
 }
 
-/// Containers of all disks with changes that SCM does not know yet. `urgent` makes the next report come early.
+/// Containers of all disks with changes that SCM does not know yet. `urgent` makes the next report
+/// come early.
 #[derive(Default)]
 pub(crate) struct Changes {
     changed: Mutex<BTreeSet<ContainerId>>,
@@ -160,7 +171,8 @@ impl Disk {
     /// Starts the disk's loops. Call it once, inside a runtime.
     pub(crate) fn start(self: &Arc<Self>) -> io::Result<Vec<Ended>> {
         let inboxes = self.inboxes.lock().take().zip(self.commits.take_inbox());
-        let (inboxes, commits) = inboxes.ok_or_else(|| io::Error::other("a disk is started once"))?;
+        let (inboxes, commits) =
+            inboxes.ok_or_else(|| io::Error::other("a disk is started once"))?;
         let (commit, keep, prepare) = (self.clone(), self.clone(), self.clone());
         let ended = vec![
             actor::start("dn-commit", commits, move |inputs| commit.commits.step(&commit, inputs))?,
@@ -168,7 +180,9 @@ impl Disk {
                 inputs.clear();
                 keep.keep_index()
             })?,
-            actor::start("dn-prepare", inboxes.preparer, move |inputs| prepare.prepare_files(inputs))?,
+            actor::start("dn-prepare", inboxes.preparer, move |inputs| {
+                prepare.prepare_files(inputs)
+            })?,
         ];
         task::spawn(look_at_index(Arc::downgrade(self)));
         Ok(ended)
@@ -207,7 +221,8 @@ impl Disk {
         }
     }
 
-    /// Handles an error. A full disk stays in service, and so does one whose process lacks open files or memory.
+    /// Handles an error. A full disk stays in service, and so does one whose process lacks open
+    /// files or memory.
     pub(crate) fn io_failed(&self, doing: &str, error: io::Error) -> BlockError {
         let error = BlockError::from_io(error);
         if let BlockError::Io(source) = &error {
@@ -216,8 +231,8 @@ impl Disk {
         error
     }
 
-    /// Handles a failed read. A bad sector only loses what is stored there. A disk that does not respond at all, or has
-    /// many bad sectors, leaves service.
+    /// Handles a failed read. A bad sector only loses what is stored there. A disk that does not
+    /// respond at all, or has many bad sectors, leaves service.
     pub(crate) fn read_failed(&self, doing: &str, error: io::Error) -> BlockError {
         if is_of_process(&error) {
             return BlockError::Short(error);
@@ -232,15 +247,17 @@ impl Disk {
         BlockError::Unreadable
     }
 
-    /// Takes back the count of an error that a read-back has met. Read-backs meet the same bad sectors again and again,
-    /// and must not take the rest of the disk out of service.
+    /// Takes back the count of an error that a read-back has met. Read-backs meet the same bad
+    /// sectors again and again, and must not take the rest of the disk out of service.
     pub(crate) fn discount_read_error(&self) {
-        let _ =
-            self.read_errors.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1));
+        let _ = self
+            .read_errors
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1));
     }
 
-    /// Checks that the disk is still there and still the same. It reads the identity from the medium, through a file
-    /// opened for writing, to notice a disk that was pulled out, unmounted, replaced or remounted read-only.
+    /// Checks that the disk is still there and still the same. It reads the identity from the
+    /// medium, through a file opened for writing, to notice a disk that was pulled out, unmounted,
+    /// replaced or remounted read-only.
     pub(crate) fn probe(&self) {
         if self.is_failed() {
             return;
@@ -258,11 +275,12 @@ impl Disk {
         }
     }
 
-    /// Runs one sync of a container's file. Any error, even that the disk is full, takes the disk out of service.
+    /// Runs one sync of a container's file. Any error, even that the disk is full, takes the disk
+    /// out of service.
     ///
-    /// Only one sync runs at a time, and a failure is marked before the next one begins. The kernel reports a failed
-    /// write-back only once per open file. A second sync of the same file would succeed although the bytes are lost,
-    /// and the writes it covers would be acknowledged.
+    /// Only one sync runs at a time, and a failure is marked before the next one begins. The kernel
+    /// reports a failed write-back only once per open file. A second sync of the same file would
+    /// succeed although the bytes are lost, and the writes it covers would be acknowledged.
     pub(crate) fn sync(
         &self,
         doing: &str,
@@ -287,7 +305,8 @@ impl Disk {
         Ok(self.room()?.available >= bytes + self.reserve)
     }
 
-    /// Returns an error if there may be too little space for the index. Removes the ballast first if that is needed.
+    /// Returns an error if there may be too little space for the index. Removes the ballast first
+    /// if that is needed.
     pub(crate) fn check_index_room(&self) -> Result<(), BlockError> {
         if self.room()?.available >= INDEX_ROOM_BYTES {
             return Ok(());
@@ -306,7 +325,8 @@ impl Disk {
         if self.is_failed() || is_scarce || self.io.open(BALLAST_NAME, OpenMode::Existing).is_ok() {
             return;
         }
-        let made = self.io.open(BALLAST_NAME, OpenMode::Fresh).and_then(|file| file.allocate(0, bytes));
+        let made =
+            self.io.open(BALLAST_NAME, OpenMode::Fresh).and_then(|file| file.allocate(0, bytes));
         if let Err(error) = made {
             tracing::warn!(disk = %self.io.name(), %error, "cannot keep room for the index");
         }
@@ -318,7 +338,8 @@ impl Disk {
         room.map_or(0, |room| room.available.saturating_sub(self.reserve))
     }
 
-    /// Marks that a large write is under way. This pauses zero-filling ahead, which large writes do not need.
+    /// Marks that a large write is under way. This pauses zero-filling ahead, which large writes do
+    /// not need.
     pub(crate) fn big_write(self: &Arc<Self>) -> BigWrite {
         self.big_writes.fetch_add(1, Ordering::Relaxed);
         BigWrite(self.clone())
@@ -357,14 +378,16 @@ impl Disk {
         }
     }
 
-    /// Writes all waiting changes to the index, durably if `is_durable`. Contains only blocks whose bytes are synced.
+    /// Writes all waiting changes to the index, durably if `is_durable`. Contains only blocks whose
+    /// bytes are synced.
     pub(crate) fn flush_index(&self, is_durable: bool) -> Result<(), BlockError> {
         let _writer = self.index_writer.lock();
         self.flush_index_with(IndexBatch::default(), is_durable, None)
     }
 
-    /// Commits `batch` together with all waiting changes. The caller holds the index writer. A `deletion` changes its
-    /// container's numbers in memory after the commit; if the commit fails, the containers' state is unchanged.
+    /// Commits `batch` together with all waiting changes. The caller holds the index writer. A
+    /// `deletion` changes its container's numbers in memory after the commit; if the commit fails,
+    /// the containers' state is unchanged.
     pub(crate) fn flush_index_with(
         &self,
         mut batch: IndexBatch,
@@ -374,16 +397,20 @@ impl Disk {
         if self.is_failed() {
             return Err(BlockError::Index("the disk is out of service".to_owned()));
         }
-        // Checked before anything is taken from the containers, so that all changes keep waiting if there is no room.
+        // Checked before anything is taken from the containers, so that all changes keep waiting if
+        // there is no room.
         self.check_index_room()?;
         let mut dirty = std::mem::take(&mut *self.dirty.lock());
         if let Some(deletion) = deletion {
             dirty.insert(deletion.container.id(), deletion.container.clone());
         }
         self.recent_count.store(0, Ordering::Relaxed);
-        let deletion_of = |id: ContainerId| deletion.filter(|deletion| deletion.container.id() == id);
-        let collected: Vec<_> =
-            dirty.iter().map(|(id, container)| container.collect(&mut batch, deletion_of(*id))).collect();
+        let deletion_of =
+            |id: ContainerId| deletion.filter(|deletion| deletion.container.id() == id);
+        let collected: Vec<_> = dirty
+            .iter()
+            .map(|(id, container)| container.collect(&mut batch, deletion_of(*id)))
+            .collect();
         if is_durable {
             wire::failpoint::hit("datanode_index_checkpoint");
         }
@@ -395,7 +422,8 @@ impl Disk {
         for ((id, container), locals) in dirty.iter().zip(&collected) {
             container.collected(locals, deletion_of(*id));
         }
-        let (saved, unsaved) = if is_durable { (true, 0) } else { (false, wire::clock::steady_ns().max(1)) };
+        let (saved, unsaved) =
+            if is_durable { (true, 0) } else { (false, wire::clock::steady_ns().max(1)) };
         if saved || self.unsaved_since_ns.load(Ordering::Relaxed) == 0 {
             self.unsaved_since_ns.store(unsaved, Ordering::Relaxed);
         }
@@ -457,7 +485,8 @@ impl Disk {
         self.io.sync_names().map_err(failed)
     }
 
-    /// Drops a replica for good: from now on its tombstone refuses it, whatever is left of it on the disk.
+    /// Drops a replica for good: from now on its tombstone refuses it, whatever is left of it on
+    /// the disk.
     pub(crate) fn drop_replica(
         &self,
         container: ContainerId,
@@ -465,8 +494,10 @@ impl Disk {
         now_ms: UnixMs,
     ) -> Result<(), BlockError> {
         let _writer = self.index_writer.lock();
-        let batch =
-            IndexBatch { drop_container: Some((container, generation, now_ms)), ..IndexBatch::default() };
+        let batch = IndexBatch {
+            drop_container: Some((container, generation, now_ms)),
+            ..IndexBatch::default()
+        };
         self.flush_index_with(batch, true, None)
     }
 }

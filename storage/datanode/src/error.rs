@@ -1,6 +1,8 @@
-//! The crate's errors: why a datanode cannot open its disks, and why a block cannot be written, read or deleted.
+//! The crate's errors: why a datanode cannot open its disks, and why a block cannot be written,
+//! read or deleted.
 //!
-//! Callers outside get a [`wire::status::Failure`]: what to do, and a message without paths or internals.
+//! Callers outside get a [`wire::status::Failure`]: what to do, and a message without paths or
+//! internals.
 
 use std::io;
 use std::path::PathBuf;
@@ -35,15 +37,18 @@ pub enum OpenError {
         source: io::Error,
     },
     /// Another process holds the lock.
-    #[error("the disk {disk} is in use by another process: stop it first, or name another directory")]
+    #[error(
+        "the disk {disk} is in use by another process: stop it first, or name another directory"
+    )]
     Locked {
         /// The disk.
         disk: String,
     },
     /// The identity file is damaged.
     #[error(
-        "the identity file of the disk {disk} is damaged: restore it from a backup, or empty the directory \
-         to format it anew (its blocks are then repaired from other replicas, if there are any)"
+        "the identity file of the disk {disk} is damaged: restore it from a backup, or empty the \
+         directory to format it anew (its blocks are then repaired from other replicas, if there \
+         are any)"
     )]
     IdentityDamaged {
         /// The disk.
@@ -51,7 +56,8 @@ pub enum OpenError {
     },
     /// The disk has a format version that this program does not know.
     #[error(
-        "the disk {disk} has format version {version}, this program knows {known}: start a newer program"
+        "the disk {disk} has format version {version}, this program knows {known}: start a newer \
+         program"
     )]
     UnknownVersion {
         /// The disk.
@@ -63,8 +69,8 @@ pub enum OpenError {
     },
     /// The disk belongs to another cluster.
     #[error(
-        "the disk {disk} belongs to cluster {found}, not {expected}: name the right directory, or empty it if \
-         its data is no longer needed"
+        "the disk {disk} belongs to cluster {found}, not {expected}: name the right directory, \
+         or empty it if its data is no longer needed"
     )]
     WrongCluster {
         /// The disk.
@@ -76,7 +82,8 @@ pub enum OpenError {
     },
     /// The disks belong to two datanodes.
     #[error(
-        "the disk {disk} belongs to datanode {found}, others here to {expected}: one process serves one datanode"
+        "the disk {disk} belongs to datanode {found}, others here to {expected}: one process \
+         serves one datanode"
     )]
     WrongDatanode {
         /// The disk.
@@ -88,8 +95,8 @@ pub enum OpenError {
     },
     /// There are container files but no identity file.
     #[error(
-        "the disk {disk} holds container files but no identity file: restore the identity file from a backup, or \
-         move the container files away to format the disk anew"
+        "the disk {disk} holds container files but no identity file: restore the identity file \
+         from a backup, or move the container files away to format the disk anew"
     )]
     IdentityMissing {
         /// The disk.
@@ -97,7 +104,8 @@ pub enum OpenError {
     },
     /// The same container is on two disks.
     #[error(
-        "container {container} is on two disks of this datanode: remove the copy that was put there by hand"
+        "container {container} is on two disks of this datanode: remove the copy that was put \
+         there by hand"
     )]
     Duplicate {
         /// The container.
@@ -120,15 +128,19 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Returns whether this is a problem of one disk, so that the datanode can start with its others. Mistakes of a
-    /// person (another cluster's disk, a disk in use) and a process that can open no more files make the start fail.
+    /// Returns whether this is a problem of one disk, so that the datanode can start with its
+    /// others. Mistakes of a person (another cluster's disk, a disk in use) and a process that can
+    /// open no more files make the start fail.
     pub(crate) fn is_of_one_disk(&self) -> bool {
         if let Self::Unreachable { source, .. } | Self::Io { source, .. } = self
             && is_of_process(source)
         {
             return false;
         }
-        matches!(self, Self::Unreachable { .. } | Self::Io { .. } | Self::Full { .. } | Self::Index { .. })
+        matches!(
+            self,
+            Self::Unreachable { .. } | Self::Io { .. } | Self::Full { .. } | Self::Index { .. }
+        )
     }
 }
 
@@ -209,7 +221,8 @@ impl BlockError {
             Self::NoBlock(_) | Self::NoContainer(_) => Status::NotFound,
             Self::Refused(..) => Status::Refused,
             Self::Busy(_) | Self::Stopping | Self::Overloaded => Status::Retry,
-            // Never `Retry`: the writer would treat this datanode as failed and have its replicas excluded.
+            // Never `Retry`: the writer would treat this datanode as failed and have its replicas
+            // excluded.
             Self::NoKeys | Self::Short(_) => Status::NotReady,
             Self::Invalid(_) => Status::Invalid,
             Self::Denied(_) => Status::Denied,
@@ -217,7 +230,8 @@ impl BlockError {
         }
     }
 
-    /// Converts an error of the disk. A full disk and a process that lacks files or memory are told from failures.
+    /// Converts an error of the disk. A full disk and a process that lacks files or memory are told
+    /// from failures.
     pub fn from_io(error: io::Error) -> Self {
         if is_full(&error) {
             Self::DiskFull

@@ -4,10 +4,11 @@
 //! extent:  | header 64 | data ... | padding or hole | chunk CRCs, 4 each | trailer 64 |   a multiple of 4 KiB
 //! ```
 //!
-//! The trailer ends the extent, whose size follows from the header alone, so a file can be read without an index. Both
-//! end in a CRC-64 over their fields, the extent's offset in the file, and the container's *salt*: random bytes that
-//! never leave the node. Without the salt nothing valid can be forged, so neither a user's data nor earlier contents of
-//! the disk pass for an extent. The offset reveals writes that went to the wrong place.
+//! The trailer ends the extent, whose size follows from the header alone, so a file can be read
+//! without an index. Both end in a CRC-64 over their fields, the extent's offset in the file, and
+//! the container's *salt*: random bytes that never leave the node. Without the salt nothing valid
+//! can be forged, so neither a user's data nor earlier contents of the disk pass for an extent. The
+//! offset reveals writes that went to the wrong place.
 //!
 //! Not here: which extents a file holds (`recovery`), when they are written (`write`).
 
@@ -18,7 +19,8 @@ use wire::chunk::{BlockDigest, chunk_count};
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId};
 use wire::limits::{BLOCK_BYTES_MAX, CHUNK_BYTES};
 
-/// Page size in bytes. Extents begin and end at multiples of it, because a disk writes or loses a page as a whole.
+/// Page size in bytes. Extents begin and end at multiples of it, because a disk writes or loses a
+/// page as a whole.
 pub const PAGE_BYTES: u64 = 4096;
 /// Size of an extent header in bytes.
 pub const HEADER_BYTES: usize = 64;
@@ -34,7 +36,8 @@ const CONTAINER_HEADER_BYTES: usize = 88;
 const SEAL_BYTES: usize = 48;
 const FLAG_COPY: u16 = 1;
 
-/// Random bytes of a container that never leave the node. They make headers and trailers unforgeable.
+/// Random bytes of a container that never leave the node. They make headers and trailers
+/// unforgeable.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Salt(pub [u8; 16]);
 
@@ -151,11 +154,12 @@ impl ExtentHeader {
         bytes
     }
 
-    /// Decodes the header at `offset`. Returns None unless `bytes` begin with one that is valid in every field.
+    /// Decodes the header at `offset`. Returns None unless `bytes` begin with one that is valid in
+    /// every field.
     pub fn decode(bytes: &[u8], offset: u64, salt: &Salt) -> Option<Self> {
         let bytes = bytes.get(..HEADER_BYTES)?;
-        let is_ours =
-            bytes[..8] == HEADER_MAGIC && u64_at(bytes, 56) == salted_crc(&bytes[..56], offset, salt);
+        let is_ours = bytes[..8] == HEADER_MAGIC
+            && u64_at(bytes, 56) == salted_crc(&bytes[..56], offset, salt);
         let flags = u32_at(bytes, 52);
         let reserved = u64_at(bytes, 40);
         if !is_ours
@@ -166,7 +170,10 @@ impl ExtentHeader {
             return None;
         }
         Some(Self {
-            block: BlockId { container: ContainerId(u64_at(bytes, 8)), local: LocalId(u64_at(bytes, 24)) },
+            block: BlockId {
+                container: ContainerId(u64_at(bytes, 8)),
+                local: LocalId(u64_at(bytes, 24)),
+            },
             generation: Generation(u64_at(bytes, 16)),
             nonce: u64_at(bytes, 32),
             reserved,
@@ -195,11 +202,16 @@ impl ExtentTrailer {
     /// Decodes the trailer of the extent that begins at `offset`. Returns None if it is not valid.
     pub fn decode(bytes: &[u8], offset: u64, salt: &Salt) -> Option<Self> {
         let bytes = bytes.get(..TRAILER_BYTES)?;
-        if bytes[..8] != TRAILER_MAGIC || u64_at(bytes, 56) != salted_crc(&bytes[..56], offset, salt) {
+        if bytes[..8] != TRAILER_MAGIC
+            || u64_at(bytes, 56) != salted_crc(&bytes[..56], offset, salt)
+        {
             return None;
         }
         Some(Self {
-            block: BlockId { container: ContainerId(u64_at(bytes, 8)), local: LocalId(u64_at(bytes, 24)) },
+            block: BlockId {
+                container: ContainerId(u64_at(bytes, 8)),
+                local: LocalId(u64_at(bytes, 24)),
+            },
             generation: Generation(u64_at(bytes, 16)),
             nonce: u64_at(bytes, 32),
             length: u64_at(bytes, 40),
@@ -212,7 +224,11 @@ impl ExtentTrailer {
         self.block == header.block
             && self.generation == header.generation
             && self.nonce == header.nonce
-            && if header.is_exact { self.length == header.reserved } else { self.length <= header.reserved }
+            && if header.is_exact {
+                self.length == header.reserved
+            } else {
+                self.length <= header.reserved
+            }
     }
 }
 
@@ -245,11 +261,13 @@ impl ContainerHeader {
             .put(&self.salt.0)
             .put(&[0; 16]);
         let crc = crc_fast::checksum(CrcAlgorithm::Crc64Nvme, &page[..CONTAINER_HEADER_BYTES - 8]);
-        page[CONTAINER_HEADER_BYTES - 8..CONTAINER_HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
+        page[CONTAINER_HEADER_BYTES - 8..CONTAINER_HEADER_BYTES]
+            .copy_from_slice(&crc.to_le_bytes());
         page
     }
 
-    /// Decodes the page, or returns None if it is not valid. The layout may be one that this program does not know.
+    /// Decodes the page, or returns None if it is not valid. The layout may be one that this
+    /// program does not know.
     pub fn decode(page: &[u8]) -> Option<Self> {
         let bytes = page.get(..CONTAINER_HEADER_BYTES)?;
         let crc = crc_fast::checksum(CrcAlgorithm::Crc64Nvme, &bytes[..CONTAINER_HEADER_BYTES - 8]);
@@ -279,8 +297,9 @@ impl ContainerHeader {
 pub struct Seal {
     /// Offset at which the last extent ends.
     pub end: u64,
-    /// Number of the last deletion transaction that was done when a copy was made. 0 in a file that was written here:
-    /// only the index knows its deletions, because they may not have been punched yet.
+    /// Number of the last deletion transaction that was done when a copy was made. 0 in a file that
+    /// was written here: only the index knows its deletions, because they may not have been punched
+    /// yet.
     pub deletion_done: u64,
 }
 
@@ -304,7 +323,8 @@ pub fn decode_seal(page: &[u8], header: &ContainerHeader) -> Option<Seal> {
     let is_ours = bytes[..8] == SEAL_MAGIC
         && u64_at(bytes, 8) == header.container.0
         && u64_at(bytes, 16) == header.generation.0
-        && u64_at(bytes, SEAL_BYTES - 8) == salted_crc(&bytes[..SEAL_BYTES - 8], PAGE_BYTES, &header.salt);
+        && u64_at(bytes, SEAL_BYTES - 8)
+            == salted_crc(&bytes[..SEAL_BYTES - 8], PAGE_BYTES, &header.salt);
     is_ours.then(|| Seal { end: u64_at(bytes, 24), deletion_done: u64_at(bytes, 32) })
 }
 

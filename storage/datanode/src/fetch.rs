@@ -1,17 +1,17 @@
 //! Sends a replica to another datanode, which copies it.
 //!
-//! The deletion number and the list of blocks are read together under the lock that deletions commit under, so the list
-//! is exactly the state after that deletion. Nothing is punched while the replica is sent, so all listed blocks stay
-//! readable even if they are deleted meanwhile. Then the copy has extra blocks and a lower number, and SCM sends it the
-//! deletion again.
+//! The deletion number and the list of blocks are read together under the lock that deletions
+//! commit under, so the list is exactly the state after that deletion. Nothing is punched while the
+//! replica is sent, so all listed blocks stay readable even if they are deleted meanwhile. Then the
+//! copy has extra blocks and a lower number, and SCM sends it the deletion again.
 //!
-//! Blocks are read in batches on blocking threads, one batch ahead of the receiver. A stalled receiver therefore
-//! occupies two batches of memory but no thread.
+//! Blocks are read in batches on blocking threads, one batch ahead of the receiver. A stalled
+//! receiver therefore occupies two batches of memory but no thread.
 //!
 //! Invariants:
 //! * Only a sealed replica is sent, because blocks are still being added to an open one.
-//! * A replica with an incomplete extent is not sent unless the index or OM has decided about that block's id.
-//!   Otherwise the copy might lack an acknowledged block.
+//! * A replica with an incomplete extent is not sent unless the index or OM has decided about that
+//!   block's id. Otherwise the copy might lack an acknowledged block.
 //! * Every chunk is checked before it is sent. Damage ends the stream.
 //!
 //! Not here: the receiving end (`copy`).
@@ -34,7 +34,8 @@ use crate::index::Extent;
 use crate::node::Node;
 use crate::read::{RUN_CHUNKS, Reader, WHOLE_READ_BYTES_MAX};
 
-/// Maximum number of replicas sent at once. Each keeps its list of blocks in memory: 50 MB if all blocks are small.
+/// Maximum number of replicas sent at once. Each keeps its list of blocks in memory: 50 MB if all
+/// blocks are small.
 pub(crate) const FETCHES_MAX: usize = 4;
 /// Number of data bytes after which a batch ends.
 const BATCH_BYTES: usize = 1 << 20;
@@ -42,7 +43,10 @@ const BATCH_BYTES: usize = 1 << 20;
 const BATCH_PIECES: usize = 512;
 
 /// Answers a request for a replica. The caller has checked its token.
-pub(crate) async fn fetch(node: &Arc<Node>, request: FetchReplica) -> Result<ReplicaStream, BlockError> {
+pub(crate) async fn fetch(
+    node: &Arc<Node>,
+    request: FetchReplica,
+) -> Result<ReplicaStream, BlockError> {
     let permit = node.fetches.clone().try_acquire_owned().map_err(|_| BlockError::Overloaded)?;
     let container = node.container(request.container)?;
     if container.header.generation != request.generation {
@@ -135,7 +139,8 @@ impl Sending {
             return Err(BlockError::Damaged(id, "rows of its index are corrupt"));
         }
         // Rows are sorted by id.
-        let is_known = |local: &LocalId| blocks.binary_search_by_key(local, |(local, _)| *local).is_ok();
+        let is_known =
+            |local: &LocalId| blocks.binary_search_by_key(local, |(local, _)| *local).is_ok();
         if suspects.iter().any(|(local, _)| !is_known(local)) {
             return Err(BlockError::Damaged(id, "it holds blocks that are not whole"));
         }
@@ -165,14 +170,19 @@ impl Sending {
                 break;
             };
             let reader = Reader::whole(self.container.pin_known(local, extent)?);
-            pieces.push(ReplicaPiece::Block { local, length: extent.length, digest: extent.digest });
+            pieces.push(ReplicaPiece::Block {
+                local,
+                length: extent.length,
+                digest: extent.digest,
+            });
             if extent.size <= WHOLE_READ_BYTES_MAX {
                 let run = reader.read_at_once()?;
                 bytes += run.data.len();
                 pieces.push(ReplicaPiece::Run(run));
             } else {
                 let crcs = reader.read_list()?;
-                self.current = Some(Current { reader, crcs, next: 0, end: chunk_count(extent.length) });
+                self.current =
+                    Some(Current { reader, crcs, next: 0, end: chunk_count(extent.length) });
             }
         }
         Ok(pieces)

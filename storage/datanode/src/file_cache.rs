@@ -1,7 +1,8 @@
 //! Limits the number of container files that are open at once.
 //!
-//! The oldest files of sealed containers are closed first. Open containers are being written, so their files stay open.
-//! The next reader of a closed file opens it again, and reads under way keep it open.
+//! The oldest files of sealed containers are closed first. Open containers are being written, so
+//! their files stay open. The next reader of a closed file opens it again, and reads under way keep
+//! it open.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -32,7 +33,8 @@ impl FileCache {
             }
             let Some(oldest) = open.pop_front() else { break };
             let Some(oldest_container) = oldest.upgrade() else { continue };
-            if Arc::ptr_eq(&oldest_container, container) || !oldest_container.close_file_if_sealed() {
+            if Arc::ptr_eq(&oldest_container, container) || !oldest_container.close_file_if_sealed()
+            {
                 open.push_back(oldest);
             }
         }

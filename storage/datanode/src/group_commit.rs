@@ -1,17 +1,17 @@
 //! Group commit: all writers that wait on a disk share one sync per file.
 //!
-//! A writer puts its bytes in place and joins a queue. One loop per disk takes everything from the queue, syncs each
-//! file once, and answers the writers. The next batch gathers while a sync runs, so the batch size follows the load and
-//! no timer is needed.
+//! A writer puts its bytes in place and joins a queue. One loop per disk takes everything from the
+//! queue, syncs each file once, and answers the writers. The next batch gathers while a sync runs,
+//! so the batch size follows the load and no timer is needed.
 //!
-//! Long blocks reach the kernel's memory faster than a disk can store them. A sync at their end would take seconds on a
-//! busy disk and delay all other writers. So each run of a long block needs *room*, of which a disk has
-//! `UNSYNCED_BYTES_MAX`. Only a sync frees it, and half of it in use triggers one. This slows writers to the disk's
-//! speed.
+//! Long blocks reach the kernel's memory faster than a disk can store them. A sync at their end
+//! would take seconds on a busy disk and delay all other writers. So each run of a long block needs
+//! *room*, of which a disk has `UNSYNCED_BYTES_MAX`. Only a sync frees it, and half of it in use
+//! triggers one. This slows writers to the disk's speed.
 //!
-//! If a sync fails, it is unknown which bytes are on the disk. A second sync would wrongly succeed, because the kernel
-//! has dropped the error along with the dirty pages. So the disk leaves service *first*. Then this batch and all later
-//! writes are refused, and no further sync is tried.
+//! If a sync fails, it is unknown which bytes are on the disk. A second sync would wrongly succeed,
+//! because the kernel has dropped the error along with the dirty pages. So the disk leaves service
+//! *first*. Then this batch and all later writes are refused, and no further sync is tried.
 //!
 //! Invariant: no write is answered or indexed before the sync that covers it has succeeded.
 
@@ -41,7 +41,8 @@ pub(crate) struct Waiting {
 /// Maximum number of queued writers; others wait for a place. One batch takes all of them.
 const WAITING_MAX: usize = 4096;
 
-/// Maximum number of unsynced bytes of long blocks per disk: about what a slow disk writes in half a second.
+/// Maximum number of unsynced bytes of long blocks per disk: about what a slow disk writes in half
+/// a second.
 const UNSYNCED_BYTES_MAX: u64 = 64 << 20;
 /// Number of unsynced bytes that triggers a sync. The other half lets writers continue meanwhile.
 const UNSYNCED_BYTES_DUE: u64 = UNSYNCED_BYTES_MAX / 2;
@@ -49,8 +50,8 @@ const UNSYNCED_BYTES_DUE: u64 = UNSYNCED_BYTES_MAX / 2;
 /// Permission to write some bytes that the next sync will cover.
 pub(crate) type Room = OwnedSemaphorePermit;
 
-/// Bytes that are written but not synced. The reference to the file is weak: nothing waits for bytes of a closed file,
-/// and a dropped container must not be kept or opened again.
+/// Bytes that are written but not synced. The reference to the file is weak: nothing waits for
+/// bytes of a closed file, and a dropped container must not be kept or opened again.
 struct Written {
     container: ContainerId,
     file: Weak<dyn BlockFile>,
@@ -98,7 +99,8 @@ impl CommitQueue {
             let _ = waiting.done.send(Err(BlockError::Stopping));
             return;
         }
-        // The common case does not wait, so a writer that is cancelled now leaves a durable block and not a hole.
+        // The common case does not wait, so a writer that is cancelled now leaves a durable block
+        // and not a hole.
         if let Err(mpsc::error::TrySendError::Full(waiting)) = self.sender.try_send(Some(waiting)) {
             let _ = self.sender.send(waiting).await;
         }
@@ -110,13 +112,15 @@ impl CommitQueue {
         room.await.map_err(|_| BlockError::Stopping)
     }
 
-    /// Notes that the bytes that took `room` were written. The room is free again after the next sync of the container.
+    /// Notes that the bytes that took `room` were written. The room is free again after the next
+    /// sync of the container.
     pub(crate) fn written(&self, container: ContainerId, file: &Arc<dyn BlockFile>, room: Room) {
         let is_due = {
             let mut unsynced = self.unsynced.lock();
             unsynced.pages += room.num_permits();
             unsynced.runs.push(Written { container, file: Arc::downgrade(file), room });
-            // Every run that took room comes here, and half of the room triggers a sync. So no writer waits forever.
+            // Every run that took room comes here, and half of the room triggers a sync. So no
+            // writer waits forever.
             unsynced.pages >= pages(UNSYNCED_BYTES_DUE) as usize
         };
         if is_due && !self.is_sync_due.swap(true, Ordering::AcqRel) {
@@ -125,7 +129,8 @@ impl CommitQueue {
         }
     }
 
-    /// Takes the runs that a sync of the batch's files covers, or all if a sync is due. Call it before that sync.
+    /// Takes the runs that a sync of the batch's files covers, or all if a sync is due. Call it
+    /// before that sync.
     fn take_unsynced(&self, batch: &[Waiting]) -> Vec<Written> {
         let mut unsynced = self.unsynced.lock();
         if self.is_sync_due.swap(false, Ordering::AcqRel) {
@@ -171,7 +176,8 @@ fn pages(bytes: u64) -> u32 {
     u32::try_from(bytes.div_ceil(PAGE_BYTES)).unwrap_or(u32::MAX)
 }
 
-/// Makes a batch durable and answers its writers. Frees the room of all other runs that were synced.
+/// Makes a batch durable and answers its writers. Frees the room of all other runs that were
+/// synced.
 fn commit_batch(disk: &Disk, batch: Vec<Waiting>, unsynced: Vec<Written>) {
     metrics::commit_batch(batch.len());
     wire::failpoint::hit("datanode_block_written");
@@ -297,7 +303,8 @@ mod tests {
     fn all_that_wait_share_one_sync_and_none_is_seen_before() {
         let simulated = SimulatedDisk::new(1 << 30);
         let (disk, container) = disk_and_container(&simulated);
-        let mut answers: Vec<Answer> = (0..10).map(|local| push(&disk, &container, local)).collect();
+        let mut answers: Vec<Answer> =
+            (0..10).map(|local| push(&disk, &container, local)).collect();
         assert!(matches!(container.pin(LocalId(3)), Err(BlockError::NoBlock(_))));
         assert!(answers[3].try_recv().is_err());
         let before = simulated.sync_count();
@@ -341,7 +348,8 @@ mod tests {
         let _ = queue.step(&disk, &mut inputs);
         assert!(matches!(answer.try_recv(), Ok(Ok(()))));
         assert_eq!(queue.room.available_permits() as u32, pages(UNSYNCED_BYTES_MAX));
-        // The other writes were given up and their file was closed. Nothing is opened or synced for them.
+        // The other writes were given up and their file was closed. Nothing is opened or synced for
+        // them.
         let gone: Arc<dyn BlockFile> = simulated.open("elsewhere", OpenMode::Fresh).unwrap();
         for _ in 0..runs / 2 {
             queue.written(ContainerId(9), &gone, take_room(1 << 20).unwrap());
@@ -370,7 +378,10 @@ mod tests {
         for answer in first.iter_mut().chain(&mut waiting) {
             assert!(matches!(answer.try_recv(), Ok(Err(BlockError::DiskFailed(_)))));
         }
-        assert!(matches!(container.begin_write(LocalId(9), 1, true, true), Err(BlockError::DiskFailed(_))));
+        assert!(matches!(
+            container.begin_write(LocalId(9), 1, true, true),
+            Err(BlockError::DiskFailed(_))
+        ));
         assert!(disk.flush_index(true).is_err(), "nothing of that disk is recorded any more");
     }
 
@@ -394,7 +405,8 @@ mod tests {
         let simulated = SimulatedDisk::new(1 << 30);
         let (disk, container) = disk_and_container(&simulated);
         let answer = push(&disk, &container, 1);
-        let offset = container.state.lock().in_flight.first_key_value().map(|(offset, _)| *offset).unwrap();
+        let offset =
+            container.state.lock().in_flight.first_key_value().map(|(offset, _)| *offset).unwrap();
         drop(take(&disk));
         drop(answer);
         let file = container.file().unwrap();

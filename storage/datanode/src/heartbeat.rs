@@ -1,12 +1,14 @@
 //! Reports to SCM and carries out SCM's commands.
 //!
-//! Registration carries a full report, heartbeats carry what changed since the last answered one, and everything again
-//! once an hour. Commands name container, generation and SCM's term; one that does not match is refused, so an old
-//! leader or a late message can do no harm. Housekeeping completes commands that cannot be finished at once.
+//! Registration carries a full report, heartbeats carry what changed since the last answered one,
+//! and everything again once an hour. Commands name container, generation and SCM's term; one that
+//! does not match is refused, so an old leader or a late message can do no harm. Housekeeping
+//! completes commands that cannot be finished at once.
 //!
-//! SCM repeats a command until it is answered, even if the replica is not here. If the replica was to be dropped, the
-//! answer is *dropped*. If it was certainly never created, an empty one is created: this takes a datanode that has all
-//! its disks, or a container that was opened since it registered. Otherwise the answer is *lost*.
+//! SCM repeats a command until it is answered, even if the replica is not here. If the replica was
+//! to be dropped, the answer is *dropped*. If it was certainly never created, an empty one is
+//! created: this takes a datanode that has all its disks, or a container that was opened since it
+//! registered. Otherwise the answer is *lost*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,16 +37,18 @@ const INTERVAL_FIRST_MS: u64 = 200;
 const INTERVAL_MS_RANGE: std::ops::RangeInclusive<u64> = 10..=60_000;
 /// Milliseconds between two full reports: an hour.
 const FULL_REPORT_MS: u64 = 60 * 60 * 1000;
-/// Milliseconds between two probes of a disk. They notice a disk that has vanished even if it is not in use.
+/// Milliseconds between two probes of a disk. They notice a disk that has vanished even if it is
+/// not in use.
 const PROBE_MS: u64 = 10_000;
-/// Milliseconds between two rounds of housekeeping, which seals closing containers and punches deleted blocks.
+/// Milliseconds between two rounds of housekeeping, which seals closing containers and punches
+/// deleted blocks.
 const HOUSEKEEPING_MS: u64 = 1000;
 
 /// Maximum number of waiting commands. SCM repeats those that find no place.
 const COMMANDS_MAX: usize = 1024;
 
-/// Creates the queue between the receipt of a command and its execution. They are separate because dropping a replica
-/// may take longer than SCM waits for a heartbeat.
+/// Creates the queue between the receipt of a command and its execution. They are separate because
+/// dropping a replica may take longer than SCM waits for a heartbeat.
 pub(crate) fn commands() -> (mpsc::Sender<DatanodeCommand>, mpsc::Receiver<DatanodeCommand>) {
     mpsc::channel(COMMANDS_MAX)
 }
@@ -131,7 +135,8 @@ async fn register(
     };
     let answer = call_scm(scm, request).await.inspect_err(|_| node.changes.add_all(&changed))?;
     node.told(&answers);
-    *interval_ms = answer.heartbeat_interval_ms.clamp(*INTERVAL_MS_RANGE.start(), *INTERVAL_MS_RANGE.end());
+    *interval_ms =
+        answer.heartbeat_interval_ms.clamp(*INTERVAL_MS_RANGE.start(), *INTERVAL_MS_RANGE.end());
     memory.full_at_ns = wire::clock::steady_ns();
     // This must come before the keys, because writes begin with those.
     node.learn_newest(answer.newest_container);
@@ -151,13 +156,16 @@ async fn beat(
 ) -> Result<bool, Failure> {
     let now_ns = wire::clock::steady_ns();
     let is_full = now_ns.saturating_sub(memory.full_at_ns) > FULL_REPORT_MS * 1_000_000;
-    // Disks come first: if one is found to have failed now, this report must list its replicas as lost.
+    // Disks come first: if one is found to have failed now, this report must list its replicas as
+    // lost.
     let disks = node.disk_reports();
     let failed: BTreeSet<usize> =
         (0..node.disks.len()).filter(|number| node.disks[*number].is_failed()).collect();
     for number in failed.difference(&memory.failed) {
         let containers = node.containers.read();
-        let lost = containers.values().filter(|container| Arc::ptr_eq(&container.disk, &node.disks[*number]));
+        let lost = containers
+            .values()
+            .filter(|container| Arc::ptr_eq(&container.disk, &node.disks[*number]));
         lost.for_each(|container| node.changes.add(container.id()));
     }
     let changed = node.changes.take();
@@ -191,7 +199,8 @@ async fn beat(
 }
 
 impl Node {
-    /// Removes answers that SCM has received. An answer that has changed meanwhile stays and is sent next time.
+    /// Removes answers that SCM has received. An answer that has changed meanwhile stays and is
+    /// sent next time.
     fn told(&self, answers: &BTreeMap<ContainerId, ReplicaReport>) {
         self.answers.lock().retain(|id, report| answers.get(id) != Some(report));
     }
@@ -228,10 +237,17 @@ pub(crate) async fn command_loop(
 
         // Copies and read-backs take long, so other commands do not wait for them.
         let task = match (copy_order(&command), command.action) {
-            (Some(order), _) => platform::task::spawn(copy::run(node.clone(), datanodes.clone(), order)),
+            (Some(order), _) => {
+                platform::task::spawn(copy::run(node.clone(), datanodes.clone(), order))
+            }
             (None, DatanodeAction::ReadBack { ticket, blocks }) => {
-                let read =
-                    verify::run_read_back(node.clone(), scm.clone(), command.generation, ticket, blocks);
+                let read = verify::run_read_back(
+                    node.clone(),
+                    scm.clone(),
+                    command.generation,
+                    ticket,
+                    blocks,
+                );
                 platform::task::spawn(read)
             }
             (None, _) => continue,
@@ -243,7 +259,8 @@ pub(crate) async fn command_loop(
 }
 
 fn copy_order(command: &DatanodeCommand) -> Option<Order> {
-    let DatanodeAction::CopyReplica { source, source_generation, token, bytes_per_second } = &command.action
+    let DatanodeAction::CopyReplica { source, source_generation, token, bytes_per_second } =
+        &command.action
     else {
         return None;
     };
@@ -275,18 +292,26 @@ fn obey_one(node: &Node, command: DatanodeCommand) -> bool {
     let done = match &command.action {
         DatanodeAction::Close => standing(node, id, generation)
             .and_then(|found| found.map_or(Ok(()), |found| deletion::close(&found))),
-        DatanodeAction::DeleteBlocks { transaction, blocks, purged } => standing(node, id, generation)
-            .and_then(|found| {
-                found.map_or(Ok(()), |found| deletion::delete_blocks(&found, *transaction, blocks, *purged))
-            }),
+        DatanodeAction::DeleteBlocks { transaction, blocks, purged } => {
+            standing(node, id, generation).and_then(|found| {
+                found.map_or(Ok(()), |found| {
+                    deletion::delete_blocks(&found, *transaction, blocks, *purged)
+                })
+            })
+        }
         DatanodeAction::DeleteReplica => drop_replica(node, id, generation),
         DatanodeAction::CheckBlocks(check) => match node.container(id) {
-            Ok(found) if found.header.generation == generation => verify::check_blocks(&found, check),
+            Ok(found) if found.header.generation == generation => {
+                verify::check_blocks(&found, check)
+            }
             // The replica is not here, as its reports tell SCM. There is nothing to check.
             _ => Ok(()),
         },
-        // A copy has replaced the replica and then failed to enter the index. No report has told SCM that it is gone.
-        DatanodeAction::ReadBack { .. } if node.container(id).is_err() && node.is_buried(id, generation) => {
+        // A copy has replaced the replica and then failed to enter the index. No report has told
+        // SCM that it is gone.
+        DatanodeAction::ReadBack { .. }
+            if node.container(id).is_err() && node.is_buried(id, generation) =>
+        {
             node.answer(id, generation, ReplicaCondition::Dropped);
             Ok(())
         }
@@ -316,7 +341,8 @@ fn standing(
     let _creating = node.creating.lock();
     let found = node.containers.read().get(&id).cloned();
     if let Some(found) = found {
-        let is_same = found.header.generation == generation || wire::planted::deletion_to_other_generation();
+        let is_same =
+            found.header.generation == generation || wire::planted::deletion_to_other_generation();
         if !is_same {
             return Err(BlockError::Refused(id, "its replica here is of another generation"));
         }
@@ -327,8 +353,9 @@ fn standing(
     } else if node.lost.lock().contains_key(&id) || node.copies.report(id).is_some() {
         // The report on the lost replica or the copy is the answer.
     } else if generation == FIRST_GENERATION && node.never_had(id) {
-        // SCM has logged this replica as a member, and no writer has ever come here. So the replica is empty, and it
-        // lacks no acknowledged block. A copy (a later generation) must have existed here before it counted.
+        // SCM has logged this replica as a member, and no writer has ever come here. So the replica
+        // is empty, and it lacks no acknowledged block. A copy (a later generation) must have
+        // existed here before it counted.
         let replication = Replication::Three;
         return node.create(id, generation, replication).map(Some);
     } else {
@@ -337,7 +364,8 @@ fn standing(
     Ok(None)
 }
 
-/// Drops everything of a container up to `generation`, and reports it as dropped once nothing is left.
+/// Drops everything of a container up to `generation`, and reports it as dropped once nothing is
+/// left.
 fn drop_replica(node: &Node, id: ContainerId, generation: Generation) -> Result<(), BlockError> {
     let _creating = node.creating.lock();
     let found = node.containers.read().get(&id).cloned();
@@ -360,11 +388,16 @@ fn drop_replica(node: &Node, id: ContainerId, generation: Generation) -> Result<
     Ok(())
 }
 
-/// Returns whether a copy must be started. If it is finished or impossible, SCM learns that from a report.
+/// Returns whether a copy must be started. If it is finished or impossible, SCM learns that from a
+/// report.
 fn take_order(node: &Node, order: &Order) -> bool {
     let _creating = node.creating.lock();
     let (id, generation) = (order.container, order.generation);
-    let here = node.containers.read().get(&id).map(|found| (found.header.generation, found.header.is_copy));
+    let here = node
+        .containers
+        .read()
+        .get(&id)
+        .map(|found| (found.header.generation, found.header.is_copy));
     match here {
         // The copy is finished, as its report says.
         Some((found, true)) if found == generation => false,
@@ -376,13 +409,15 @@ fn take_order(node: &Node, order: &Order) -> bool {
             node.answer(id, generation, ReplicaCondition::Dropped);
             false
         }
-        // This may be the same copy, named but not in the index. Its report says so; a second one must not be made.
+        // This may be the same copy, named but not in the index. Its report says so; a second one
+        // must not be made.
         _ if node.lost.lock().get(&id).is_some_and(|lost| lost.generation >= generation) => false,
         _ => node.copies.take(order, wire::clock::steady_ns()) == Taken::Begin,
     }
 }
 
-/// Periodically seals closing containers, punches deleted blocks that have no readers left, and probes disks.
+/// Periodically seals closing containers, punches deleted blocks that have no readers left, and
+/// probes disks.
 pub(crate) async fn housekeeping_loop(node: Arc<Node>) {
     let mut probed_at_ns = wire::clock::steady_ns();
     while !node.is_stopping() {

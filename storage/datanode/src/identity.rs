@@ -69,7 +69,8 @@ impl Identity {
         if !is_right {
             return Err(NotAnIdentity::Damaged);
         }
-        let id = |at: usize| Uuid::from_slice(&bytes[at..at + 16]).expect("sixteen bytes were sliced");
+        let id =
+            |at: usize| Uuid::from_slice(&bytes[at..at + 16]).expect("sixteen bytes were sliced");
         Ok(Self { cluster: ClusterId(id(12)), datanode: DatanodeId(id(28)), disk: id(44) })
     }
 }
@@ -118,8 +119,11 @@ mod tests {
 
     #[test]
     fn damaged_and_future_identities_are_told_apart() {
-        let identity =
-            Identity { cluster: ClusterId::random(), datanode: DatanodeId::random(), disk: Uuid::nil() };
+        let identity = Identity {
+            cluster: ClusterId::random(),
+            datanode: DatanodeId::random(),
+            disk: Uuid::nil(),
+        };
         let bytes = identity.encode();
         assert_eq!(Identity::decode(&bytes), Ok(identity));
         for at in (0..8).chain(12..bytes.len()) {

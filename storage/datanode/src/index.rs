@@ -1,22 +1,28 @@
-//! The index of a disk: where each block lies, the state of each container, and which deletions are under way.
+//! The index of a disk: where each block lies, the state of each container, and which deletions are
+//! under way.
 //!
-//! The index is a redb database. Block rows are added by non-durable commits off the write path and become durable at
-//! checkpoints. A crash loses the newest rows, and `recovery` finds their extents in the files again. Deletion intents
-//! and tombstones are durable commits of their own, since no file records them. Every durable commit asks for quick
-//! repair; otherwise the repair after a crash would walk the whole database.
+//! The index is a redb database. Block rows are added by non-durable commits off the write path and
+//! become durable at checkpoints. A crash loses the newest rows, and `recovery` finds their extents
+//! in the files again. Deletion intents and tombstones are durable commits of their own, since no
+//! file records them. Every durable commit asks for quick repair; otherwise the repair after a
+//! crash would walk the whole database.
 //!
-//! redb does not distinguish disk errors from damage, so the file underneath records whether the disk failed.
+//! redb does not distinguish disk errors from damage, so the file underneath records whether the
+//! disk failed.
 //!
-//! A damaged index is rebuilt from the container files, which hold everything it knows about blocks. Each start reads
-//! the whole index to find damage. If a damaged page is found later, the process ends, and its next start rebuilds the
-//! index. Taking the disk out of service instead would lead people to replace it, although all of its blocks are there.
+//! A damaged index is rebuilt from the container files, which hold everything it knows about
+//! blocks. Each start reads the whole index to find damage. If a damaged page is found later, the
+//! process ends, and its next start rebuilds the index. Taking the disk out of service instead
+//! would lead people to replace it, although all of its blocks are there.
 //!
-//! Rows of blocks, extents and containers carry a CRC over key and value. A block row has fixed fields: offset, extent
-//! size, length, digest, CRC. A container row is MessagePack, so that later versions can append fields.
+//! Rows of blocks, extents and containers carry a CRC over key and value. A block row has fixed
+//! fields: offset, extent size, length, digest, CRC. A container row is MessagePack, so that later
+//! versions can append fields.
 //!
 //! Invariants:
 //! * A block's row names an extent whose bytes were synced before.
-//! * Every extent below a container's `checkpoint_end` is in the index or the remains of a failed write.
+//! * Every extent below a container's `checkpoint_end` is in the index or the remains of a failed
+//!   write.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -26,8 +32,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use redb::{
-    Database, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
-    WriteTransaction,
+    Database, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, StorageBackend,
+    TableDefinition, WriteTransaction,
 };
 use serde::{Deserialize, Serialize};
 use wire::block::Replication;
@@ -123,8 +129,8 @@ type Blocks = ReadOnlyTable<(u64, u64), &'static [u8]>;
 /// The open index of a disk.
 pub(crate) struct Index {
     // Dropped before the database.
-    /// The table of blocks as of the last commit, once somebody has looked one up. Opening a table costs more than finding a
-    /// row.
+    /// The table of blocks as of the last commit, once somebody has looked one up. Opening a table
+    /// costs more than finding a row.
     blocks: Mutex<Option<Arc<Blocks>>>,
     database: Database,
     trouble: Arc<Trouble>,
@@ -146,7 +152,8 @@ fn with_trouble(trouble: &Trouble, error: IndexError) -> IndexError {
 /// Changes to commit together.
 #[derive(Default)]
 pub(crate) struct IndexBatch {
-    /// Containers whose rows are removed before anything else, because they describe another file than the present one.
+    /// Containers whose rows are removed before anything else, because they describe another file
+    /// than the present one.
     pub(crate) purge: Vec<ContainerId>,
     /// Blocks that are durable now.
     pub(crate) put_blocks: Vec<(ContainerId, LocalId, Extent)>,
@@ -164,7 +171,8 @@ pub(crate) struct IndexBatch {
     pub(crate) remove_suspects: Vec<(ContainerId, u64)>,
     /// Ids that must never be written again.
     pub(crate) put_deleted: Vec<(ContainerId, LocalId)>,
-    /// A container that was sealed. Its seal refuses all ids, so its `deleted` rows are no longer needed.
+    /// A container that was sealed. Its seal refuses all ids, so its `deleted` rows are no longer
+    /// needed.
     pub(crate) clear_deleted: Option<ContainerId>,
     /// A replica to drop: all its rows are removed, and a tombstone is written.
     pub(crate) drop_container: Option<(ContainerId, Generation, UnixMs)>,
@@ -173,19 +181,29 @@ pub(crate) struct IndexBatch {
 }
 
 impl Index {
-    /// Opens the index in `file`, creating it if needed. [`IndexError::Redb`] means that the file is damaged.
+    /// Opens the index in `file`, creating it if needed. [`IndexError::Redb`] means that the file
+    /// is damaged.
     pub(crate) fn open(file: Arc<dyn BlockFile>, cache_bytes: usize) -> Result<Self, IndexError> {
         let trouble = Arc::new(Trouble::default());
         let in_use = Arc::new(AtomicBool::new(false));
-        let backend =
-            Backend { file, checks: PageChecks::default(), trouble: trouble.clone(), in_use: in_use.clone() };
+        let backend = Backend {
+            file,
+            checks: PageChecks::default(),
+            trouble: trouble.clone(),
+            in_use: in_use.clone(),
+        };
         let checked = backend.check_all();
-        let opened = checked.and_then(|()| Self::open_backend(backend, cache_bytes, trouble.clone()));
+        let opened =
+            checked.and_then(|()| Self::open_backend(backend, cache_bytes, trouble.clone()));
         in_use.store(opened.is_ok(), Ordering::Release);
         opened.map_err(|error| with_trouble(&trouble, error))
     }
 
-    fn open_backend(backend: Backend, cache_bytes: usize, trouble: Arc<Trouble>) -> Result<Self, IndexError> {
+    fn open_backend(
+        backend: Backend,
+        cache_bytes: usize,
+        trouble: Arc<Trouble>,
+    ) -> Result<Self, IndexError> {
         let builder = Database::builder().set_cache_size(cache_bytes).create_with_backend(backend);
         let index = Self { blocks: Mutex::default(), database: builder.map_err(fail)?, trouble };
         let txn = index.begin(true)?;
@@ -233,7 +251,9 @@ impl Index {
             }
             let mut containers = txn.open_table(CONTAINER).map_err(fail)?;
             for (container, row) in &batch.put_containers {
-                containers.insert(container.0, encode_container(*container, row).as_slice()).map_err(fail)?;
+                containers
+                    .insert(container.0, encode_container(*container, row).as_slice())
+                    .map_err(fail)?;
             }
             let mut intents = txn.open_table(INTENT).map_err(fail)?;
             for (container, local, extent) in &batch.put_intents {
@@ -273,11 +293,19 @@ impl Index {
     }
 
     /// Returns where a block lies.
-    pub(crate) fn block(&self, container: ContainerId, local: LocalId) -> Result<Option<Extent>, IndexError> {
+    pub(crate) fn block(
+        &self,
+        container: ContainerId,
+        local: LocalId,
+    ) -> Result<Option<Extent>, IndexError> {
         self.look_up(container, local).map_err(|error| with_trouble(&self.trouble, error))
     }
 
-    fn look_up(&self, container: ContainerId, local: LocalId) -> Result<Option<Extent>, IndexError> {
+    fn look_up(
+        &self,
+        container: ContainerId,
+        local: LocalId,
+    ) -> Result<Option<Extent>, IndexError> {
         let table = {
             let mut blocks = self.blocks.lock();
             match &*blocks {
@@ -305,12 +333,18 @@ impl Index {
     }
 
     /// Returns all open deletion intents of a container.
-    pub(crate) fn intents_of(&self, container: ContainerId) -> Result<Vec<(LocalId, Extent)>, IndexError> {
+    pub(crate) fn intents_of(
+        &self,
+        container: ContainerId,
+    ) -> Result<Vec<(LocalId, Extent)>, IndexError> {
         self.placed_of(INTENT, container)
     }
 
     /// Returns all suspects of a container whose header can be read.
-    pub(crate) fn suspects_of(&self, container: ContainerId) -> Result<Vec<(LocalId, Extent)>, IndexError> {
+    pub(crate) fn suspects_of(
+        &self,
+        container: ContainerId,
+    ) -> Result<Vec<(LocalId, Extent)>, IndexError> {
         self.placed_of(SUSPECT, container)
     }
 
@@ -327,7 +361,8 @@ impl Index {
         Ok(found)
     }
 
-    /// Visits the rows of a container. `visit` returns whether a row is valid. Returns the number of invalid rows.
+    /// Visits the rows of a container. `visit` returns whether a row is valid. Returns the number
+    /// of invalid rows.
     fn visit(
         &self,
         table: TableDefinition<'static, (u64, u64), &'static [u8]>,
@@ -348,7 +383,9 @@ impl Index {
     }
 
     /// Returns all containers that have a row. The row is None if it is corrupt.
-    pub(crate) fn containers(&self) -> Result<Vec<(ContainerId, Option<ContainerRow>)>, IndexError> {
+    pub(crate) fn containers(
+        &self,
+    ) -> Result<Vec<(ContainerId, Option<ContainerRow>)>, IndexError> {
         let txn = self.database.begin_read().map_err(fail)?;
         let table = txn.open_table(CONTAINER).map_err(fail)?;
         let mut found = Vec::new();
@@ -374,7 +411,10 @@ impl Index {
     }
 
     /// Returns a container's row, or an error if it is corrupt.
-    pub(crate) fn container(&self, container: ContainerId) -> Result<Option<ContainerRow>, IndexError> {
+    pub(crate) fn container(
+        &self,
+        container: ContainerId,
+    ) -> Result<Option<ContainerRow>, IndexError> {
         let txn = self.database.begin_read().map_err(fail)?;
         let table = txn.open_table(CONTAINER).map_err(fail)?;
         let Some(row) = table.get(container.0).map_err(fail)? else { return Ok(None) };
@@ -417,7 +457,11 @@ fn extent_row_crc(container: ContainerId, local: LocalId, fields: &[u8]) -> u32 
     digest.finalize() as u32
 }
 
-fn encode_extent(container: ContainerId, local: LocalId, extent: &Extent) -> [u8; EXTENT_ROW_BYTES] {
+fn encode_extent(
+    container: ContainerId,
+    local: LocalId,
+    extent: &Extent,
+) -> [u8; EXTENT_ROW_BYTES] {
     let mut row = [0; EXTENT_ROW_BYTES];
     row[..8].copy_from_slice(&extent.offset.to_le_bytes());
     row[8..16].copy_from_slice(&extent.size.to_le_bytes());
@@ -430,11 +474,18 @@ fn encode_extent(container: ContainerId, local: LocalId, extent: &Extent) -> [u8
 
 fn decode_extent(container: ContainerId, local: LocalId, row: &[u8]) -> Option<Extent> {
     let row: &[u8; EXTENT_ROW_BYTES] = row.try_into().ok()?;
-    let number = |at: usize| u64::from_le_bytes(row[at..at + 8].try_into().expect("eight bytes were sliced"));
+    let number = |at: usize| {
+        u64::from_le_bytes(row[at..at + 8].try_into().expect("eight bytes were sliced"))
+    };
     if row[32..] != extent_row_crc(container, local, &row[..32]).to_le_bytes() {
         return None;
     }
-    Some(Extent { offset: number(0), size: number(8), length: number(16), digest: BlockDigest(number(24)) })
+    Some(Extent {
+        offset: number(0),
+        size: number(8),
+        length: number(16),
+        digest: BlockDigest(number(24)),
+    })
 }
 
 /// Encodes a row whose key is an offset: the local id, followed by the fields of a block row.
@@ -492,7 +543,9 @@ impl Backend {
         if let Err(error) = &done
             && DamagedPage::behind(error).is_none()
         {
-            self.trouble.lock().get_or_insert_with(|| (error.to_string(), crate::error::is_full(error)));
+            self.trouble
+                .lock()
+                .get_or_insert_with(|| (error.to_string(), crate::error::is_full(error)));
         }
         done
     }
@@ -510,8 +563,9 @@ impl StorageBackend for Backend {
             && self.in_use.load(Ordering::Acquire)
         {
             tracing::error!(
-                "a block index is damaged: {damage}. No wrong answer was given, and no block is lost. The process ends; its next \
-                 start makes the index again from the containers"
+                "a block index is damaged: {damage}. No wrong answer was given, and no block is \
+                 lost. The process ends; its next start makes the index again from the \
+                 containers"
             );
             platform::abort::abort(&format!("a block index is damaged: {damage}"));
         }

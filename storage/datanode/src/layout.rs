@@ -1,5 +1,5 @@
-//! The layout of container files, behind a trait. A later layout will be another implementation. Files of both can
-//! exist side by side, since each names its layout in its header page.
+//! The layout of container files, behind a trait. A later layout will be another implementation.
+//! Files of both can exist side by side, since each names its layout in its header page.
 //!
 //! Not here: how headers and trailers of layout 1 are encoded (`extent`).
 

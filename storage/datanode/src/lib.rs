@@ -3,16 +3,21 @@
 //! Code map, from the caller inwards:
 //! * `node`, `service`: the datanode as a whole, and its checks of tokens; see [`Datanode`].
 //! * `heartbeat`: reports to SCM, SCM's commands, housekeeping.
-//! * `write`, `read`: writing and reading a block; `deletion`: deleting blocks, sealing containers, dropping replicas.
-//! * `container`: space, ids and readers of one replica; `group_commit`: the shared sync; `index`: where blocks lie.
-//! * `disk`, `identity`, `file_cache`: a disk in service; `open`, `recovery`: how it is opened and recovered.
+//! * `write`, `read`: writing and reading a block; `deletion`: deleting blocks, sealing containers,
+//!   dropping replicas.
+//! * `container`: space, ids and readers of one replica; `group_commit`: the shared sync; `index`:
+//!   where blocks lie.
+//! * `disk`, `identity`, `file_cache`: a disk in service; `open`, `recovery`: how it is opened and
+//!   recovered.
 //! * [`extent`], [`layout`]: the bytes of a container file (docs/formats/container.md).
-//! * `platform::disk`: the interface to disks; `platform::simulated`: a disk in memory that forgets unsynced data.
+//! * `platform::disk`: the interface to disks; `platform::simulated`: a disk in memory that forgets
+//!   unsynced data.
 //! * `fetch`, `copy`: sending a replica to another datanode, and copying one from there.
 //! * `verify`: reading a block back from its disk, and checking that all live blocks are here.
 //! * `members`: the list of a datanode's disks, by which a missing disk is noticed.
 //!
-//! Not here: HTTP (`client::http` serves any `DatanodeService`), which blocks should live (OM), what to copy (SCM).
+//! Not here: HTTP (`client::http` serves any `DatanodeService`), which blocks should live (OM),
+//! what to copy (SCM).
 
 mod config;
 mod container;

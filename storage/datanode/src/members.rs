@@ -1,9 +1,11 @@
-//! The list of disks that a datanode has had. It is stored on each of them, so that a missing disk is noticed.
+//! The list of disks that a datanode has had. It is stored on each of them, so that a missing disk
+//! is noticed.
 //!
-//! If a replica is not found, it was never created here, was lost with a disk, or is not loaded. An empty replica may
-//! be created only in the first case. A datanode can be sure of it if it has all its disks, or if the container was
-//! opened after the datanode registered, since such a container cannot have been on a disk missing by then. So a disk
-//! that is gone for good may stay on the list: it blocks only containers that already existed at the registration.
+//! If a replica is not found, it was never created here, was lost with a disk, or is not loaded. An
+//! empty replica may be created only in the first case. A datanode can be sure of it if it has all
+//! its disks, or if the container was opened after the datanode registered, since such a container
+//! cannot have been on a disk missing by then. So a disk that is gone for good may stay on the
+//! list: it blocks only containers that already existed at the registration.
 //!
 //! ```text
 //! "FzMember" | count u32 | 0 u32 | disk ids, 16 each | crc64 u64      (little-endian)
@@ -49,8 +51,11 @@ pub fn decode(bytes: &[u8]) -> Option<BTreeSet<Uuid>> {
     if !is_right {
         return None;
     }
-    let count = u32::from_le_bytes(fields[8..12].try_into().expect("four bytes were sliced")) as usize;
-    let disks = fields[HEAD_BYTES..].chunks_exact(16).map(|id| Uuid::from_slice(id).expect("sixteen bytes"));
+    let count =
+        u32::from_le_bytes(fields[8..12].try_into().expect("four bytes were sliced")) as usize;
+    let disks = fields[HEAD_BYTES..]
+        .chunks_exact(16)
+        .map(|id| Uuid::from_slice(id).expect("sixteen bytes"));
     (fields.len() == HEAD_BYTES + 16 * count).then(|| disks.collect())
 }
 
@@ -63,11 +68,13 @@ pub(crate) fn read(io: &dyn DiskIo) -> io::Result<Option<BTreeSet<Uuid>>> {
     Ok(decode(&file.read_at(0, HEAD_BYTES + 16 * MEMBERS_MAX + 8)?))
 }
 
-/// Returns the id of a disk whose formatting, beside disks that are `named`, was interrupted. Returns None if there was
-/// none, or if other files show that the disk was in use before and was then emptied.
+/// Returns the id of a disk whose formatting, beside disks that are `named`, was interrupted.
+/// Returns None if there was none, or if other files show that the disk was in use before and was
+/// then emptied.
 pub(crate) fn begun(io: &dyn DiskIo, named: &BTreeSet<Uuid>) -> Option<Uuid> {
     let names = io.list().ok()?;
-    let is_bare = names.iter().all(|name| name == MEMBERS_NAME || name == "lock" || name.ends_with(".new"));
+    let is_bare =
+        names.iter().all(|name| name == MEMBERS_NAME || name == "lock" || name.ends_with(".new"));
     let members = read(io).ok()??;
     let is_of_theirs = members.iter().any(|disk| named.contains(disk));
     if is_bare && is_of_theirs { members.difference(named).next().copied() } else { None }

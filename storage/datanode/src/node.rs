@@ -30,7 +30,8 @@ use platform::actor::Ended;
 use platform::disk::{Directory, DiskIo};
 use platform::task;
 
-/// Maximum number of dropped replicas remembered. With so many newer ones, the tokens of the oldest expired long ago.
+/// Maximum number of dropped replicas remembered. With so many newer ones, the tokens of the oldest
+/// expired long ago.
 const TOMBSTONES_MAX: usize = 1 << 20;
 
 /// A datanode in service. Cheap to clone.
@@ -52,8 +53,8 @@ pub(crate) struct Node {
     pub(crate) lost: Mutex<BTreeMap<ContainerId, ReplicaReport>>,
     /// Whether all disks this datanode ever had were here at the start.
     is_whole: bool,
-    /// The newest container that existed when this process first registered; the highest id until then. Newer
-    /// containers cannot have been on a disk that was missing at the start.
+    /// The newest container that existed when this process first registered; the highest id until
+    /// then. Newer containers cannot have been on a disk that was missing at the start.
     newest_at_start: AtomicU64,
     tombstones: Mutex<BTreeMap<ContainerId, Generation>>,
     /// Held while a replica is created or dropped.
@@ -67,7 +68,8 @@ pub(crate) struct Node {
     /// Answers to commands for replicas that are not here, kept until SCM has received them.
     pub(crate) answers: Mutex<BTreeMap<ContainerId, ReplicaReport>>,
     pub(crate) keys: RwLock<Arc<Vec<TokenKey>>>,
-    /// Whether SCM has registered this datanode and sent the token keys. Without the keys every call is refused.
+    /// Whether SCM has registered this datanode and sent the token keys. Without the keys every
+    /// call is refused.
     pub(crate) is_registered: platform::watch::Sender<bool>,
     pub(crate) changes: Arc<Changes>,
     /// The highest term of an SCM leader that has sent a command.
@@ -79,8 +81,8 @@ pub(crate) struct Node {
 }
 
 impl Datanode {
-    /// Opens the disks, recovering them if the last shutdown was not orderly. Blocking: call it outside the reactor's
-    /// threads, but inside a runtime.
+    /// Opens the disks, recovering them if the last shutdown was not orderly. Blocking: call it
+    /// outside the reactor's threads, but inside a runtime.
     pub fn open(config: DatanodeConfig) -> Result<Self, OpenError> {
         let mut ios: Vec<Arc<dyn DiskIo>> = Vec::new();
         let mut left_out = LeftOut::default();
@@ -96,7 +98,8 @@ impl Datanode {
         Self::open_with(config, ios, left_out)
     }
 
-    /// Opens a datanode on disks that the caller made, for tests and simulators. Ignores `config.disks`.
+    /// Opens a datanode on disks that the caller made, for tests and simulators. Ignores
+    /// `config.disks`.
     pub fn open_on(config: DatanodeConfig, ios: Vec<Arc<dyn DiskIo>>) -> Result<Self, OpenError> {
         Self::open_with(config, ios, LeftOut::default())
     }
@@ -111,7 +114,8 @@ impl Datanode {
         let opened = open_disks(&config, ios, left_out, &changes, wire::clock::now_ms())?;
         let mut loops = Vec::new();
         for disk in &opened.disks {
-            let started = disk.start().map_err(|source| OpenError::Io { disk: disk.io.name(), source })?;
+            let started =
+                disk.start().map_err(|source| OpenError::Io { disk: disk.io.name(), source })?;
             loops.extend(started);
         }
         tracing::info!(
@@ -157,24 +161,28 @@ impl Datanode {
         DatanodeAddress { id: self.node.id, address: self.node.config.address.clone() }
     }
 
-    /// Starts the loops that report to SCM, carry out its commands and keep house. Replicas are copied from
-    /// `datanodes`. Call it once, inside a runtime.
+    /// Starts the loops that report to SCM, carry out its commands and keep house. Replicas are
+    /// copied from `datanodes`. Call it once, inside a runtime.
     pub fn start(&self, scm: Arc<dyn ScmService>, datanodes: Arc<Datanodes>) {
         let (commands, queue) = heartbeat::commands();
-        let report = task::spawn_vital(heartbeat::report_loop(self.node.clone(), scm.clone(), commands));
-        let obey = task::spawn_vital(heartbeat::command_loop(self.node.clone(), scm, datanodes, queue));
+        let report =
+            task::spawn_vital(heartbeat::report_loop(self.node.clone(), scm.clone(), commands));
+        let obey =
+            task::spawn_vital(heartbeat::command_loop(self.node.clone(), scm, datanodes, queue));
         let keep = task::spawn_vital(heartbeat::housekeeping_loop(self.node.clone()));
         self.node.tasks.lock().extend([report, obey, keep]);
     }
 
-    /// Waits until SCM has registered the datanode. Before that it has no token keys and refuses every call.
+    /// Waits until SCM has registered the datanode. Before that it has no token keys and refuses
+    /// every call.
     pub async fn wait_registered(&self) {
         let mut is_registered = self.node.is_registered.subscribe();
         // This fails only if the sender was dropped, and `self` holds the node that owns it.
         let _ = is_registered.wait_for(|done| *done).await;
     }
 
-    /// Shuts down in order: writes under way finish or fail, and the index is durable. The next start need not recover.
+    /// Shuts down in order: writes under way finish or fail, and the index is durable. The next
+    /// start need not recover.
     pub async fn shutdown(&self) {
         let node = self.node.clone();
         if node.is_stopping.swap(true, Ordering::SeqCst) {
@@ -211,8 +219,9 @@ impl Datanode {
 impl Node {
     fn finish(&self) {
         for disk in &self.disks {
-            // A write that was cut off punches its extent when it is dropped. If writers of an open container still
-            // live, its state would be recorded half-way; such a disk is recovered at the next start instead.
+            // A write that was cut off punches its extent when it is dropped. If writers of an open
+            // container still live, its state would be recorded half-way; such a disk is recovered
+            // at the next start instead.
             let is_idle = self
                 .containers
                 .read()
@@ -235,25 +244,39 @@ impl Node {
     /// Returns the container that a reader asks for.
     pub(crate) fn container(&self, id: ContainerId) -> Result<Arc<Container>, BlockError> {
         let found = self.containers.read().get(&id).cloned();
-        // It may be on a disk that is out of service. "Not here" would wrongly say that it does not exist.
-        let absent =
-            || if self.never_had(id) { BlockError::NoContainer(id) } else { BlockError::DiskFailed(id) };
+        // It may be on a disk that is out of service. "Not here" would wrongly say that it does not
+        // exist.
+        let absent = || {
+            if self.never_had(id) {
+                BlockError::NoContainer(id)
+            } else {
+                BlockError::DiskFailed(id)
+            }
+        };
         found.ok_or_else(absent)
     }
 
-    /// Returns the container named by a writer's verified claim, if it is here. Its generation must match the claim.
-    pub(crate) fn container_for(&self, claim: &BlockClaim) -> Result<Option<Arc<Container>>, BlockError> {
+    /// Returns the container named by a writer's verified claim, if it is here. Its generation must
+    /// match the claim.
+    pub(crate) fn container_for(
+        &self,
+        claim: &BlockClaim,
+    ) -> Result<Option<Arc<Container>>, BlockError> {
         let found = self.containers.read().get(&claim.container).cloned();
         match found {
-            Some(container) if container.header.generation != claim.generation => {
-                Err(BlockError::Refused(claim.container, "its replica here is of another generation"))
-            }
+            Some(container) if container.header.generation != claim.generation => Err(
+                BlockError::Refused(claim.container, "its replica here is of another generation"),
+            ),
             found => Ok(found),
         }
     }
 
-    /// Returns the container named by a writer's verified claim, creating the replica if it is not here. Blocking.
-    pub(crate) fn container_or_create(&self, claim: &BlockClaim) -> Result<Arc<Container>, BlockError> {
+    /// Returns the container named by a writer's verified claim, creating the replica if it is not
+    /// here. Blocking.
+    pub(crate) fn container_or_create(
+        &self,
+        claim: &BlockClaim,
+    ) -> Result<Arc<Container>, BlockError> {
         let _creating = self.creating.lock();
         if let Some(container) = self.container_for(claim)? {
             return Ok(container);
@@ -270,7 +293,10 @@ impl Node {
         if !self.may_begin(claim.container) {
             // A new, empty one would be taken for a replica that has all blocks.
             self.answer(claim.container, claim.generation, ReplicaCondition::Lost);
-            return Err(BlockError::Refused(claim.container, "its replica may be on a disk that is missing"));
+            return Err(BlockError::Refused(
+                claim.container,
+                "its replica may be on a disk that is missing",
+            ));
         }
         self.create(claim.container, claim.generation, claim.replication)
     }
@@ -313,24 +339,28 @@ impl Node {
         self.tombstones.lock().get(&container).is_some_and(|dead| *dead >= generation)
     }
 
-    /// Returns whether a replica that is not found was never created: no missing or failed disk can have had it.
+    /// Returns whether a replica that is not found was never created: no missing or failed disk can
+    /// have had it.
     pub(crate) fn never_had(&self, id: ContainerId) -> bool {
         self.may_begin(id) && self.disks.iter().all(|disk| !disk.is_failed())
     }
 
-    /// Returns whether a replica that is on no known disk may be created: it was not on a disk missing at the start.
+    /// Returns whether a replica that is on no known disk may be created: it was not on a disk
+    /// missing at the start.
     fn may_begin(&self, id: ContainerId) -> bool {
         self.is_whole || id.0 > self.newest_at_start.load(Ordering::SeqCst)
     }
 
-    /// Stores the newest container's id that SCM sent. Only the first one counts: later containers may be created here.
+    /// Stores the newest container's id that SCM sent. Only the first one counts: later containers
+    /// may be created here.
     pub(crate) fn learn_newest(&self, newest: ContainerId) {
         let order = Ordering::SeqCst;
         // An error means that it is already known.
         let _ = self.newest_at_start.compare_exchange(u64::MAX, newest.0, order, order);
     }
 
-    /// Returns the replica if its generation is lower; refuses if it is not. The caller holds `creating`.
+    /// Returns the replica if its generation is lower; refuses if it is not. The caller holds
+    /// `creating`.
     pub(crate) fn older_than(
         &self,
         id: ContainerId,
@@ -345,8 +375,8 @@ impl Node {
         Ok(found)
     }
 
-    /// Drops a replica for good. If its disk has failed, the replica is only forgotten: should the disk come back, SCM
-    /// sees the replica and orders the drop again. The caller holds `creating`.
+    /// Drops a replica for good. If its disk has failed, the replica is only forgotten: should the
+    /// disk come back, SCM sees the replica and orders the drop again. The caller holds `creating`.
     pub(crate) fn drop_replica(&self, container: &Arc<Container>) -> Result<(), BlockError> {
         if !container.disk.is_failed() {
             deletion::drop_replica(container, wire::clock::now_ms())?;
@@ -356,8 +386,9 @@ impl Node {
         Ok(())
     }
 
-    /// Drops the replicas that a copy on `disk` replaces: the `older` one in service and a lost one. On `disk` itself,
-    /// the copy's file has taken the place of theirs already. The caller holds `creating`.
+    /// Drops the replicas that a copy on `disk` replaces: the `older` one in service and a lost
+    /// one. On `disk` itself, the copy's file has taken the place of theirs already. The caller
+    /// holds `creating`.
     pub(crate) fn drop_older(
         &self,
         copy: &ContainerHeader,
@@ -384,9 +415,9 @@ impl Node {
         }
     }
 
-    /// Drops what is left of a lost replica: rows without a file, a file that is unreadable or not in the index, or
-    /// both. Leaves the disk `kept` alone. The caller holds `creating`, and no replica of this container may be in
-    /// service on another disk.
+    /// Drops what is left of a lost replica: rows without a file, a file that is unreadable or not
+    /// in the index, or both. Leaves the disk `kept` alone. The caller holds `creating`, and no
+    /// replica of this container may be in service on another disk.
     pub(crate) fn drop_lost(
         &self,
         id: ContainerId,
@@ -420,7 +451,12 @@ impl Node {
     }
 
     /// Queues an answer to a command for a replica that is not here.
-    pub(crate) fn answer(&self, id: ContainerId, generation: Generation, condition: ReplicaCondition) {
+    pub(crate) fn answer(
+        &self,
+        id: ContainerId,
+        generation: Generation,
+        condition: ReplicaCondition,
+    ) {
         let report = ReplicaReport {
             container: id,
             generation,

@@ -1,17 +1,20 @@
-//! Opens the disks of a datanode: formats empty ones, refuses those of others, recovers after a crash.
+//! Opens the disks of a datanode: formats empty ones, refuses those of others, recovers after a
+//! crash.
 //!
-//! After an orderly shutdown the index is complete and open containers stay open. After any other end, containers that
-//! are not sealed are scanned beyond the last checkpoint (`recovery`). The blocks found are indexed durably, and the
-//! containers are sealed, since a container that a crash interrupted takes no further blocks. A damaged index is
-//! rebuilt from the files.
+//! After an orderly shutdown the index is complete and open containers stay open. After any other
+//! end, containers that are not sealed are scanned beyond the last checkpoint (`recovery`). The
+//! blocks found are indexed durably, and the containers are sealed, since a container that a crash
+//! interrupted takes no further blocks. A damaged index is rebuilt from the files.
 //!
-//! A disk that does not work is left out if another one works: its replicas exist elsewhere too, and the other disks'
-//! replicas are here. An unreadable sector makes one container unhealthy; it does not exclude the disk.
+//! A disk that does not work is left out if another one works: its replicas exist elsewhere too,
+//! and the other disks' replicas are here. An unreadable sector makes one container unhealthy; it
+//! does not exclude the disk.
 //!
 //! Open deletion intents are resumed afterwards, by the datanode's housekeeping.
 //!
 //! Invariants:
-//! * An index is rebuilt only if its bytes can be read and are wrong: only the index knows tombstones and deletions.
+//! * An index is rebuilt only if its bytes can be read and are wrong: only the index knows
+//!   tombstones and deletions.
 //! * An empty disk is formatted only once it is known which datanode it will belong to.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -55,7 +58,8 @@ pub(crate) struct Opened {
     pub(crate) tombstones: BTreeMap<ContainerId, Generation>,
     /// Replicas that were on these disks and cannot be read at all.
     pub(crate) lost: BTreeMap<ContainerId, ReplicaReport>,
-    /// Whether all disks this datanode ever had are here. If so, a container that is not found was never created.
+    /// Whether all disks this datanode ever had are here. If so, a container that is not found was
+    /// never created.
     pub(crate) is_whole: bool,
 }
 
@@ -64,7 +68,8 @@ pub(crate) struct Opened {
 pub(crate) struct LeftOut(Vec<(String, OpenError)>);
 
 impl LeftOut {
-    /// Leaves a disk out. Returns the error instead if it is not a problem of this one disk; then the start must fail.
+    /// Leaves a disk out. Returns the error instead if it is not a problem of this one disk; then
+    /// the start must fail.
     pub(crate) fn add(&mut self, disk: String, error: OpenError) -> Result<(), OpenError> {
         if !error.is_of_one_disk() {
             return Err(error);
@@ -106,7 +111,12 @@ pub(crate) fn open_disks(
     opened.is_whole = identified.is_whole && opened.disks.len() == count;
     let failed = left_out.0.into_iter();
     opened.failed = failed
-        .map(|(path, _)| DiskReport { path, capacity_bytes: 0, available_bytes: 0, is_failed: true })
+        .map(|(path, _)| DiskReport {
+            path,
+            capacity_bytes: 0,
+            available_bytes: 0,
+            is_failed: true,
+        })
         .collect();
     Ok(opened)
 }
@@ -123,7 +133,8 @@ fn merge(opened: &mut Opened, disk: Opened, now_ms: u64) -> Result<(), OpenError
             return Err(OpenError::Duplicate { container: id });
         }
         // A newer copy was made here while the disk with its predecessor was out of service.
-        let stale = if ours > theirs { opened.containers.insert(id, recovered) } else { Some(recovered) };
+        let stale =
+            if ours > theirs { opened.containers.insert(id, recovered) } else { Some(recovered) };
         let dropped = stale.map(|stale| deletion::drop_replica(&stale, now_ms));
         if let Some(Err(error)) = dropped {
             tracing::warn!(container = %id, %error, "a replica that was copied anew is kept, and not served");
@@ -177,7 +188,11 @@ fn identify(
         None => DatanodeId::random(),
     };
     if let Some((io, other)) = present.iter().find(|(_, identity)| identity.datanode != datanode) {
-        return Err(OpenError::WrongDatanode { disk: io.name(), found: other.datanode, expected: datanode });
+        return Err(OpenError::WrongDatanode {
+            disk: io.name(),
+            found: other.datanode,
+            expected: datanode,
+        });
     }
     let mut named: BTreeSet<Uuid> = present.iter().map(|(_, identity)| identity.disk).collect();
     let mut fresh = Vec::new();
@@ -189,8 +204,9 @@ fn identify(
         fresh.push((io, Identity { cluster: config.cluster, datanode, disk }));
     }
     let mut disks = Vec::new();
-    // Lists go to new disks first: if formatting is interrupted, the next start finds a new disk by the id that the
-    // others list. A disk whose list cannot be written must not appear on the lists of the others.
+    // Lists go to new disks first: if formatting is interrupted, the next start finds a new disk by
+    // the id that the others list. A disk whose list cannot be written must not appear on the lists
+    // of the others.
     let mut told = Vec::new();
     for (io, identity) in fresh {
         match tell_members(&*io, &known) {
@@ -254,10 +270,12 @@ fn open_disk(
     let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
     let names: BTreeSet<String> = io.list().map_err(failed)?.into_iter().collect();
     let was_clean = names.contains(CLEAN_NAME);
-    // Opening the index changes nothing in it, so a disk that cannot be opened keeps its mark of an orderly shutdown.
+    // Opening the index changes nothing in it, so a disk that cannot be opened keeps its mark of an
+    // orderly shutdown.
     let index = open_index(&*io, config.index_cache_bytes)?;
     if was_clean {
-        // Removed before anything is written: from here on, only another orderly shutdown sets the mark again.
+        // Removed before anything is written: from here on, only another orderly shutdown sets the
+        // mark again.
         io.remove(CLEAN_NAME).and_then(|()| io.sync_names()).map_err(failed)?;
     }
     let index_failed = |error: IndexError| index_failure(&*io, error);
@@ -270,7 +288,9 @@ fn open_disk(
     let mut batch = IndexBatch::default();
     let mut opened = Opened::default();
     for (container, generation, at_ms) in tombstones {
-        if now_ms.saturating_sub(at_ms) > TOMBSTONE_LIFE_MS && !names.contains(&file_name(container)) {
+        if now_ms.saturating_sub(at_ms) > TOMBSTONE_LIFE_MS
+            && !names.contains(&file_name(container))
+        {
             batch.remove_tombstones.push(container);
         } else {
             opened.tombstones.insert(container, generation);
@@ -279,7 +299,8 @@ fn open_disk(
     let mut to_seal = Vec::new();
     for name in &names {
         if name.ends_with(".new") || name.ends_with(COPY_SUFFIX) {
-            // A `.new` file holds nothing that was acknowledged, and an unfinished copy nothing that was verified.
+            // A `.new` file holds nothing that was acknowledged, and an unfinished copy nothing
+            // that was verified.
             io.remove(name).map_err(failed)?;
             continue;
         }
@@ -311,9 +332,10 @@ fn open_disk(
     for container in to_seal {
         deletion::seal(&container).map_err(|error| match error {
             BlockError::DiskFull => OpenError::Full { disk: disk.io.name() },
-            error => {
-                failed(io::Error::other(format!("container {} cannot be sealed: {error}", container.id())))
-            }
+            error => failed(io::Error::other(format!(
+                "container {} cannot be sealed: {error}",
+                container.id()
+            ))),
         })?;
     }
     opened.disks.push(disk);
@@ -327,8 +349,9 @@ fn index_failure(io: &dyn DiskIo, error: IndexError) -> OpenError {
     }
 }
 
-/// Opens the index. A damaged one is set aside and rebuilt from the container files. One that could not be read or had
-/// no room is not rebuilt, because it is intact, and only it knows tombstones and deletions.
+/// Opens the index. A damaged one is set aside and rebuilt from the container files. One that could
+/// not be read or had no room is not rebuilt, because it is intact, and only it knows tombstones
+/// and deletions.
 fn open_index(io: &dyn DiskIo, cache_bytes: usize) -> Result<Index, OpenError> {
     let failed = |source: io::Error| OpenError::Io { disk: io.name(), source };
     let open = || {
@@ -337,7 +360,9 @@ fn open_index(io: &dyn DiskIo, cache_bytes: usize) -> Result<Index, OpenError> {
         Ok(Index::open(file, cache_bytes))
     };
     let mut opened = open()?;
-    if matches!(opened, Err(IndexError::Io { is_full: true, .. })) && io.remove(BALLAST_NAME).is_ok() {
+    if matches!(opened, Err(IndexError::Io { is_full: true, .. }))
+        && io.remove(BALLAST_NAME).is_ok()
+    {
         tracing::warn!(disk = %io.name(), "disk is full: its ballast was given to the index");
         opened = open()?;
     }
@@ -448,15 +473,18 @@ fn recover_container(
         state.to_punch.extend(disk.index.intents_of(id).map_err(index_failed)?);
         state.suspects.extend(disk.index.suspects_of(id).map_err(index_failed)?);
     }
-    // A seal is written only after the index knows the whole container, so a row that knows less is an outdated one.
-    let is_row_old = seal.as_ref().zip(row.as_ref()).is_some_and(|(seal, row)| row.checkpoint_end < seal.end);
+    // A seal is written only after the index knows the whole container, so a row that knows less is
+    // an outdated one.
+    let is_row_old =
+        seal.as_ref().zip(row.as_ref()).is_some_and(|(seal, row)| row.checkpoint_end < seal.end);
     if is_header_right && (row.is_none() || is_row_old || (!is_sealed && !was_clean)) {
         let from = row.as_ref().map_or(first, |row| row.checkpoint_end);
         let mut known = Vec::new();
         // Without a row the whole file is read, and what it holds replaces the rows of blocks.
         if row.is_some() {
             let visit = disk.index.visit_blocks(id, |_, extent| {
-                // A container may hold a million blocks, so only those beyond the checkpoint are kept.
+                // A container may hold a million blocks, so only those beyond the checkpoint are
+                // kept.
                 if extent.offset >= from {
                     known.push((extent.offset, extent.size));
                 }
@@ -504,8 +532,8 @@ fn take_found(
             state.block_count += 1;
             batch.put_blocks.push((id, local, extent));
         } else {
-            // For a deleted id, this is a write that the deletion overtook. For an indexed id, the indexed extent was
-            // durable first, and the writer gave this one up.
+            // For a deleted id, this is a write that the deletion overtook. For an indexed id, the
+            // indexed extent was durable first, and the writer gave this one up.
             state.suspect_pages += extent.size / PAGE_BYTES;
             suspects.push((local, extent));
         }
@@ -546,7 +574,8 @@ fn state_of(row: Option<&ContainerRow>, seal: Option<Seal>, first: u64) -> State
     State {
         next_offset: row.next_offset,
         zeroed_end: row.zeroed_end,
-        // Rows of earlier versions lack `is_damaged`: there, unhealthy without damaged blocks means damage elsewhere.
+        // Rows of earlier versions lack `is_damaged`: there, unhealthy without damaged blocks means
+        // damage elsewhere.
         is_damaged: row.is_damaged || (row.is_unhealthy && row.damaged_blocks.is_empty()),
         damaged_blocks: row.damaged_blocks.clone(),
         missing_blocks: row.missing_blocks.clone(),
@@ -558,7 +587,8 @@ fn state_of(row: Option<&ContainerRow>, seal: Option<Seal>, first: u64) -> State
     }
 }
 
-/// Makes a stand-in for a damaged header page. It is enough for reads through the index and is never used for writes.
+/// Makes a stand-in for a damaged header page. It is enough for reads through the index and is
+/// never used for writes.
 fn header_of_row(id: ContainerId, row: &ContainerRow) -> ContainerHeader {
     ContainerHeader {
         layout: LAYOUT_CURRENT,

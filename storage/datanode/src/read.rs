@@ -1,8 +1,9 @@
 //! Reads blocks and checks every byte before it is sent.
 //!
-//! The chunk list is checked against the digest that the reader asks for, and each chunk against the list. A small
-//! block is one read of its extent, on the caller's task if the page cache holds it. A large block is read in runs on
-//! blocking threads, one run ahead of its reader. A stalled reader therefore occupies two runs of memory but no thread.
+//! The chunk list is checked against the digest that the reader asks for, and each chunk against
+//! the list. A small block is one read of its extent, on the caller's task if the page cache holds
+//! it. A large block is read in runs on blocking threads, one run ahead of its reader. A stalled
+//! reader therefore occupies two runs of memory but no thread.
 //!
 //! Invariant: a chunk that fails its check is never sent, and its replica is reported as unhealthy.
 
@@ -29,7 +30,10 @@ use platform::task;
 pub(crate) const WHOLE_READ_BYTES_MAX: u64 = 128 << 10;
 
 /// Answers one read request.
-pub(crate) async fn read(container: Arc<Container>, request: ReadBlock) -> Result<ChunkStream, BlockError> {
+pub(crate) async fn read(
+    container: Arc<Container>,
+    request: ReadBlock,
+) -> Result<ChunkStream, BlockError> {
     let pinned = container.pin(request.block.local)?;
     let end = request.offset.checked_add(request.length);
     if request.length == 0 || end.is_none_or(|end| end > request.block_length) {
@@ -37,7 +41,8 @@ pub(crate) async fn read(container: Arc<Container>, request: ReadBlock) -> Resul
     }
     let extent = pinned.extent;
     if extent.length != request.block_length || extent.digest != request.digest {
-        container.found_damaged_block(request.block.local, "a block is not the one its reader knows");
+        container
+            .found_damaged_block(request.block.local, "a block is not the one its reader knows");
         return Err(BlockError::Corrupt(request.block, "it is not the block that was asked for"));
     }
     let reader = Arc::new(Reader { pinned, offset: request.offset, length: request.length });
@@ -163,14 +168,20 @@ impl Reader {
     }
 
     fn check_run(&self, data: Bytes, crcs: &[u32]) -> Result<ChunkRun, BlockError> {
-        let is_right = data.chunks(CHUNK_BYTES).zip(crcs).all(|(chunk, crc)| chunk_crc(chunk) == *crc);
+        let is_right =
+            data.chunks(CHUNK_BYTES).zip(crcs).all(|(chunk, crc)| chunk_crc(chunk) == *crc);
         if !is_right {
             return Err(self.damaged("a chunk fails its check"));
         }
         Ok(ChunkRun { data, crcs: crcs.to_vec() })
     }
 
-    pub(crate) fn read_run(&self, crcs: &[u32], first: u64, end: u64) -> Result<ChunkRun, BlockError> {
+    pub(crate) fn read_run(
+        &self,
+        crcs: &[u32],
+        first: u64,
+        end: u64,
+    ) -> Result<ChunkRun, BlockError> {
         let (from, length) = self.bytes_of(first, end);
         let at = self.pinned.extent.offset + self.container().layout.data_offset() + from;
         let data = Bytes::from(self.read_at(at, length)?);
@@ -183,7 +194,8 @@ impl Reader {
         let begun = task::spawn_blocking(move || {
             let crcs = Arc::new(reader.read_list()?);
             let until = end.min(first + RUN_CHUNKS);
-            // The first run is read before the answer begins, so that damage in it gives an error, not a broken stream.
+            // The first run is read before the answer begins, so that damage in it gives an error,
+            // not a broken stream.
             reader.read_run(&crcs, first, until).map(|run| (crcs, run, until))
         });
         let (crcs, run, next) = begun.await.map_err(|_| BlockError::Stopping)??;
@@ -198,8 +210,9 @@ impl Reader {
     }
 }
 
-/// Number of chunks in a run: 512 KiB. A reader holds two runs, so gateways ask for less for slow clients. Larger runs
-/// gain nothing, because the switch to a blocking thread is cheap compared to reading this much.
+/// Number of chunks in a run: 512 KiB. A reader holds two runs, so gateways ask for less for slow
+/// clients. Larger runs gain nothing, because the switch to a blocking thread is cheap compared to
+/// reading this much.
 pub(crate) const RUN_CHUNKS: u64 = 8;
 
 /// The runs of a large read. One run is read ahead.
@@ -226,7 +239,9 @@ impl Runs {
         let run = match self.ahead.take()?.await {
             Ok(Ok(run)) => run,
             Ok(Err(error)) => return Some(Err(error.into())),
-            Err(_) => return Some(Err(Failure::new(Status::Retry, "the datanode is shutting down"))),
+            Err(_) => {
+                return Some(Err(Failure::new(Status::Retry, "the datanode is shutting down")));
+            }
         };
         self.look_ahead();
         Some(Ok(run))

@@ -1,12 +1,15 @@
-//! Finds the blocks that a disk holds after a crash, by reading container files where the index does not know them.
+//! Finds the blocks that a disk holds after a crash, by reading container files where the index
+//! does not know them.
 //!
-//! In an open container, every page outside known extents is examined. A valid header tells where its trailer is. If
-//! trailer, chunk list, digest and *all* chunks are valid too, the block is indexed, because it may have been
-//! acknowledged. Anything else that is not zero is *suspect*: torn, damaged, or of an unfinished write. It is counted
-//! and kept, since only OM knows whether those bytes were promised to a client. A suspect with a readable header is
-//! known by its id, and removed when OM deletes that id.
+//! In an open container, every page outside known extents is examined. A valid header tells where
+//! its trailer is. If trailer, chunk list, digest and *all* chunks are valid too, the block is
+//! indexed, because it may have been acknowledged. Anything else that is not zero is *suspect*:
+//! torn, damaged, or of an unfinished write. It is counted and kept, since only OM knows whether
+//! those bytes were promised to a client. A suspect with a readable header is known by its id, and
+//! removed when OM deletes that id.
 //!
-//! A page that cannot be read is suspect too. Many of them in one file mean that the disk is failing.
+//! A page that cannot be read is suspect too. Many of them in one file mean that the disk is
+//! failing.
 //!
 //! The same function rebuilds an index from files alone.
 //!
@@ -31,7 +34,8 @@ use platform::disk::{BlockFile, is_of_process};
 /// Number of bytes examined per read.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// A page to compare with. That is much faster than testing each byte, and unfinished writes can leave long holes.
+/// A page to compare with. That is much faster than testing each byte, and unfinished writes can
+/// leave long holes.
 static ZERO_PAGE: [u8; PAGE_BYTES as usize] = [0; PAGE_BYTES as usize];
 
 /// Maximum number of unreadable pages in one file. With more, the disk is given up.
@@ -48,7 +52,8 @@ pub struct Scan {
     pub suspects: Vec<(LocalId, Extent)>,
     /// Number of pages or extents that the disk could not read.
     pub unreadable: u64,
-    /// Offset at which the last page that is not zero ends, and at least the end of the known extents.
+    /// Offset at which the last page that is not zero ends, and at least the end of the known
+    /// extents.
     pub end: u64,
 }
 
@@ -113,7 +118,8 @@ pub fn scan(
         })?;
         let local = extent.block.local;
         match whole {
-            // Of two whole extents with the same id the later one counts: the writer had given up the earlier one.
+            // Of two whole extents with the same id the later one counts: the writer had given up
+            // the earlier one.
             Some(found) => {
                 offset += size;
                 if let Some(earlier) = scan.found.insert(local, found) {
@@ -122,7 +128,8 @@ pub fn scan(
                 }
             }
             None => {
-                scan.suspects.push((local, Extent { offset, size, length: 0, digest: BlockDigest(0) }));
+                scan.suspects
+                    .push((local, Extent { offset, size, length: 0, digest: BlockDigest(0) }));
                 scan.suspect_pages += 1;
                 suspect_end = offset + size;
                 offset += PAGE_BYTES;
@@ -136,7 +143,11 @@ pub fn scan(
 impl Scan {
     fn note_unreadable(&mut self, error: io::Error) -> io::Result<()> {
         self.unreadable += 1;
-        if self.unreadable > UNREADABLE_PAGES_MAX || is_of_process(&error) { Err(error) } else { Ok(()) }
+        if self.unreadable > UNREADABLE_PAGES_MAX || is_of_process(&error) {
+            Err(error)
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! The datanode's service for its callers: checks tokens, finds or creates containers, writes and reads blocks.
+//! The datanode's service for its callers: checks tokens, finds or creates containers, writes and
+//! reads blocks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,25 +17,38 @@ use crate::error::BlockError;
 use crate::node::{Datanode, Node};
 use crate::{fetch, read, write};
 
-/// How long a datanode that has just started waits for its token keys before it refuses callers. It registers within a
-/// heartbeat, and writers wait one second for a datanode.
+/// How long a datanode that has just started waits for its token keys before it refuses callers. It
+/// registers within a heartbeat, and writers wait one second for a datanode.
 const KEYS_WAIT: Duration = Duration::from_millis(500);
 
 #[async_trait]
 impl DatanodeService for Datanode {
-    async fn write_block(&self, request: WriteBlock, body: ChunkStream) -> Result<BlockReceipt, Failure> {
+    async fn write_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkStream,
+    ) -> Result<BlockReceipt, Failure> {
         let container = self.container_to_write(&request).await?;
         Ok(write::write_stream(container, request, body).await?)
     }
 
-    async fn write_small_block(&self, request: WriteBlock, body: ChunkRun) -> Result<BlockReceipt, Failure> {
+    async fn write_small_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkRun,
+    ) -> Result<BlockReceipt, Failure> {
         let container = self.container_to_write(&request).await?;
         Ok(write::write_small(container, request, body).await?)
     }
 
     async fn read_block(&self, request: ReadBlock) -> Result<ChunkStream, Failure> {
         self.node.wait_keys().await;
-        self.node.check_token(&request.token, BlockOperation::Read, request.block, request.block_length)?;
+        self.node.check_token(
+            &request.token,
+            BlockOperation::Read,
+            request.block,
+            request.block_length,
+        )?;
         let container = self.node.container(request.block.container)?;
         Ok(read::read(container, request).await?)
     }
@@ -53,7 +67,12 @@ impl DatanodeService for Datanode {
 impl Datanode {
     async fn container_to_write(&self, request: &WriteBlock) -> Result<Arc<Container>, BlockError> {
         self.node.wait_keys().await;
-        self.node.check_token(&request.token, BlockOperation::Write, request.block, request.length)?;
+        self.node.check_token(
+            &request.token,
+            BlockOperation::Write,
+            request.block,
+            request.length,
+        )?;
         let claim = &request.token.claim;
         if let Some(container) = self.node.container_for(claim)? {
             return Ok(container);

@@ -1,11 +1,13 @@
-//! Checks blocks without a client's request, so that damaged and missing blocks are found before they are needed.
+//! Checks blocks without a client's request, so that damaged and missing blocks are found before
+//! they are needed.
 //!
 //! * [`Datanode::read_back`] reads every byte of a block from its disk, past the page cache.
-//! * [`check_blocks`] checks that all blocks that OM lists as live are here. Missing ones are named in the replica's
-//!   report, which shows them to the operator.
+//! * [`check_blocks`] checks that all blocks that OM lists as live are here. Missing ones are named
+//!   in the replica's report, which shows them to the operator.
 //! * [`run_read_back`] reads every byte of the listed blocks and tells SCM which it could not read.
 //!
-//! Invariant: a block that differs from what was acknowledged makes its replica unhealthy, and SCM replaces it.
+//! Invariant: a block that differs from what was acknowledged makes its replica unhealthy, and SCM
+//! replaces it.
 //!
 //! Not here: reads for clients (`read`), which blocks should exist (OM).
 
@@ -27,7 +29,8 @@ use crate::error::BlockError;
 use crate::node::{Datanode, Node};
 use crate::read::{RUN_CHUNKS, Reader};
 
-/// Maximum number of bytes of blocks found damaged earlier that one check reads again. The rest waits for the next.
+/// Maximum number of bytes of blocks found damaged earlier that one check reads again. The rest
+/// waits for the next.
 const READ_AGAIN_BYTES_MAX: u64 = 256 << 20;
 /// Maximum number of SCM's read-backs that wait or run. SCM repeats those that find no place.
 const READ_BACKS_MAX: usize = 16;
@@ -52,7 +55,8 @@ impl ReadBacks {
     }
 }
 
-/// Carries out an order that [`ReadBacks::take`] accepted. After a failure SCM gets no answer and repeats the order.
+/// Carries out an order that [`ReadBacks::take`] accepted. After a failure SCM gets no answer and
+/// repeats the order.
 pub(crate) async fn run_read_back(
     node: Arc<Node>,
     scm: Arc<dyn ScmService>,
@@ -64,11 +68,16 @@ pub(crate) async fn run_read_back(
     let answered = async {
         let place = node.read_backs.places.acquire().await;
         let reader = node.clone();
-        let read = task::spawn_blocking(move || find_unreadable(&reader, generation, &blocks)).await;
+        let read =
+            task::spawn_blocking(move || find_unreadable(&reader, generation, &blocks)).await;
         drop(place);
 
         let unreadable = read.map_err(|_| BlockError::Stopping)??;
-        call_scm(&*scm, BlocksReadBack { datanode: node.id, container, generation, ticket, unreadable }).await
+        call_scm(
+            &*scm,
+            BlocksReadBack { datanode: node.id, container, generation, ticket, unreadable },
+        )
+        .await
     };
     if let Err(failure) = answered.await {
         tracing::info!(%container, %failure, "a read-back was not completed");
@@ -76,7 +85,8 @@ pub(crate) async fn run_read_back(
     node.read_backs.tickets.lock().remove(&ticket);
 }
 
-/// Reads the listed blocks from the disk. Records and returns those that are missing or damaged. Blocking.
+/// Reads the listed blocks from the disk. Records and returns those that are missing or damaged.
+/// Blocking.
 fn find_unreadable(
     node: &Node,
     generation: Generation,
@@ -86,7 +96,8 @@ fn find_unreadable(
     if container.header.generation != generation {
         return Err(BlockError::NoContainer(blocks.container));
     }
-    // A replica that was away while its container was closed is still open. It can be read even if it cannot be sealed.
+    // A replica that was away while its container was closed is still open. It can be read even if
+    // it cannot be sealed.
     if let Err(error) = deletion::close(&container) {
         tracing::info!(container = %container.id(), %error, "a replica was read back without its seal");
     }
@@ -123,7 +134,8 @@ impl Datanode {
     /// Reads a block of one replica back, checks it and returns its length. Blocking.
     ///
     /// # Errors
-    /// Fails if the block or that generation of the replica is not here, or if its bytes are damaged.
+    /// Fails if the block or that generation of the replica is not here, or if its bytes are
+    /// damaged.
     pub fn read_back(&self, block: BlockId, generation: Generation) -> Result<u64, Failure> {
         let container = self.node.container(block.container)?;
         if container.header.generation != generation {
@@ -155,9 +167,12 @@ fn read_block(container: &Arc<Container>, local: LocalId) -> Result<u64, BlockEr
     Ok(length)
 }
 
-/// Checks that the blocks that OM lists as live are here. Of the blocks known to be unreadable, it forgets those that
-/// are deleted and those that can be read after all. Blocking.
-pub(crate) fn check_blocks(container: &Arc<Container>, check: &CheckBlocks) -> Result<(), BlockError> {
+/// Checks that the blocks that OM lists as live are here. Of the blocks known to be unreadable, it
+/// forgets those that are deleted and those that can be read after all. Blocking.
+pub(crate) fn check_blocks(
+    container: &Arc<Container>,
+    check: &CheckBlocks,
+) -> Result<(), BlockError> {
     container.disk.check(container.id())?;
     let live: BTreeSet<LocalId> = check.live_ids().collect();
     let is_dead = |local| (check.first..=check.last).contains(&local) && !live.contains(&local);
@@ -174,7 +189,8 @@ pub(crate) fn check_blocks(container: &Arc<Container>, check: &CheckBlocks) -> R
         }
     }
     if !missing.is_empty() {
-        // This is not an error: they may have been deleted since OM made its list. SCM's status shows those still live.
+        // This is not an error: they may have been deleted since OM made its list. SCM's status
+        // shows those still live.
         tracing::info!(container = %container.id(), count = missing.len(), "blocks that OM names are missing");
     }
     container.set_missing(check.first..=check.last, missing);

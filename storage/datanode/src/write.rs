@@ -1,12 +1,14 @@
 //! Writes blocks: turns chunks from the network into an extent that the group commit makes durable.
 //!
-//! A small block is one buffer and one pwrite on the caller's task. A streamed block is written run by run on blocking
-//! threads while the next run arrives. Its pwrites cover whole pages, because the kernel must read a page to write part
-//! of it; the rest is carried over. The trailer is written last, and only if all chunks were right.
+//! A small block is one buffer and one pwrite on the caller's task. A streamed block is written run
+//! by run on blocking threads while the next run arrives. Its pwrites cover whole pages, because
+//! the kernel must read a page to write part of it; the rest is carried over. The trailer is
+//! written last, and only if all chunks were right.
 //!
 //! Invariants:
 //! * A chunk is checked against its writer's CRC before it is written.
-//! * A write that fails leaves nothing behind: its extent is punched when its [`Reservation`] is dropped.
+//! * A write that fails leaves nothing behind: its extent is punched when its [`Reservation`] is
+//!   dropped.
 //!
 //! Not here: the sync (`group_commit`), permission to write (`service`).
 
@@ -30,9 +32,11 @@ use crate::metrics;
 use platform::disk::BlockFile;
 use platform::task;
 
-/// Maximum length of a block that is written with one pwrite on the caller's task. That takes about 0.1 ms.
+/// Maximum length of a block that is written with one pwrite on the caller's task. That takes about
+/// 0.1 ms.
 const INLINE_WRITE_BYTES_MAX: u64 = 256 << 10;
-/// Number of bytes after which write-back to the disk is started, so that the final sync has little left to do.
+/// Number of bytes after which write-back to the disk is started, so that the final sync has little
+/// left to do.
 const WRITEBACK_BYTES: u64 = 4 << 20;
 
 /// Writes a block that has arrived as a whole.
@@ -87,7 +91,8 @@ pub(crate) async fn write_stream(
         let room = container.disk.commits.room_for(run.data.len() as u64).await?;
         let step = task::spawn_blocking(move || {
             writer.write(run)?;
-            // Released here, so that writers waiting for room wait only for disks and never for this block's client.
+            // Released here, so that writers waiting for room wait only for disks and never for
+            // this block's client.
             writer.free_after_sync(room);
             Ok::<_, BlockError>(writer)
         });
@@ -141,7 +146,8 @@ async fn begin(
         Begin::MustWait => {}
     }
     let container = container.clone();
-    let begun = task::spawn_blocking(move || container.begin_write(local, reserved, is_exact, true));
+    let begun =
+        task::spawn_blocking(move || container.begin_write(local, reserved, is_exact, true));
     match begun.await.map_err(|_| BlockError::Stopping)?? {
         Begin::Reserved(reservation) => Ok(Begun::Reserved(reservation)),
         Begin::Exists(extent) => Ok(Begun::Exists(extent)),
@@ -149,7 +155,8 @@ async fn begin(
     }
 }
 
-/// Answers a second write of an id. A repeat of the first write gets the same answer; anything else is refused.
+/// Answers a second write of an id. A repeat of the first write gets the same answer; anything else
+/// is refused.
 fn repeat(
     container: &Container,
     request: &WriteBlock,
@@ -165,7 +172,10 @@ fn repeat(
     }
 }
 
-async fn digest_of(request: &WriteBlock, mut body: ChunkStream) -> Result<(u64, BlockDigest), BlockError> {
+async fn digest_of(
+    request: &WriteBlock,
+    mut body: ChunkStream,
+) -> Result<(u64, BlockDigest), BlockError> {
     let mut length = 0;
     let mut crcs = Vec::new();
     while let Some(run) = body.next().await {
@@ -195,8 +205,11 @@ fn check_chunks(run: &ChunkRun, first: u64) -> Result<(), BlockError> {
     if run.crcs.len() != run.data.len().div_ceil(CHUNK_BYTES) {
         return Err(BlockError::Invalid("a run has one checksum per chunk"));
     }
-    let damaged =
-        run.data.chunks(CHUNK_BYTES).zip(&run.crcs).position(|(chunk, crc)| chunk_crc(chunk) != *crc);
+    let damaged = run
+        .data
+        .chunks(CHUNK_BYTES)
+        .zip(&run.crcs)
+        .position(|(chunk, crc)| chunk_crc(chunk) != *crc);
     damaged.map_or(Ok(()), |number| Err(BlockError::ArrivedDamaged(first + number as u64)))
 }
 
@@ -218,7 +231,12 @@ fn encode_extent(reservation: &Reservation, run: &ChunkRun, digest: BlockDigest)
 }
 
 /// Encodes the last bytes of an extent: chunk list and trailer.
-fn encode_tail(reservation: &Reservation, length: u64, crcs: &[u32], digest: BlockDigest) -> Vec<u8> {
+fn encode_tail(
+    reservation: &Reservation,
+    length: u64,
+    crcs: &[u32],
+    digest: BlockDigest,
+) -> Vec<u8> {
     let container = &reservation.container;
     let header = &reservation.header;
     let trailer = ExtentTrailer {
@@ -268,8 +286,11 @@ struct StreamWriter {
 impl StreamWriter {
     fn new(reservation: Reservation, file: Arc<dyn BlockFile>) -> Self {
         let container = &reservation.container;
-        let carry =
-            container.layout.encode_header(&reservation.header, reservation.offset, &container.header.salt);
+        let carry = container.layout.encode_header(
+            &reservation.header,
+            reservation.offset,
+            &container.header.salt,
+        );
         let position = reservation.offset;
         Self { reservation, file, length: 0, crcs: Vec::new(), position, carry, flushed: position }
     }
@@ -326,8 +347,8 @@ impl StreamWriter {
         let end = self.reservation.offset + self.reservation.size;
         let tail_at = end - tail.len() as u64;
         let tail_page = tail_at - tail_at % PAGE_BYTES;
-        // The data ends in `carry`. The space between it and the tail was never written, so it is zero already, except
-        // within the pages written here.
+        // The data ends in `carry`. The space between it and the tail was never written, so it is
+        // zero already, except within the pages written here.
         let data_end = self.position + self.carry.len() as u64;
         self.reservation.back(self.position..data_end.next_multiple_of(PAGE_BYTES))?;
         self.reservation.back(tail_page..end)?;

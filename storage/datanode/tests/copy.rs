@@ -1,4 +1,5 @@
-//! Copies of replicas are verified and equal to their source, or leave nothing, whatever fails at any moment.
+//! Copies of replicas are verified and equal to their source, or leave nothing, whatever fails at
+//! any moment.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
@@ -33,7 +34,8 @@ fn lengths() -> Vec<usize> {
     vec![1, 3964, 3965, 4096, 65_536, 70_000, 131_072, 700_000, 5, 1_500_000]
 }
 
-/// Starts a datanode with a sealed replica. It holds small and large blocks and one of unknown length; one was deleted.
+/// Starts a datanode with a sealed replica. It holds small and large blocks and one of unknown
+/// length; one was deleted.
 async fn source() -> (Rig, Blocks) {
     let rig = Rig::on(SimulatedDisk::new(1 << 28), |config| config.growth_step = 256 << 10).await;
     let mut blocks = Blocks::new();
@@ -52,8 +54,8 @@ async fn source() -> (Rig, Blocks) {
 
 async fn delete(rig: &Rig, generation: Generation, transaction: u64, locals: &[u64]) {
     let blocks = locals.iter().map(|local| LocalId(*local)).collect();
-    let mut command =
-        rig.make_command(CONTAINER, DatanodeAction::DeleteBlocks { transaction, blocks, purged: 0 });
+    let mut command = rig
+        .make_command(CONTAINER, DatanodeAction::DeleteBlocks { transaction, blocks, purged: 0 });
     command.generation = generation;
     rig.scm.command(vec![command]);
     rig.until(|rig| rig.report_of(CONTAINER).unwrap().deletion_done == transaction).await;
@@ -86,7 +88,8 @@ fn copy_command(target: &Rig, generation: Generation, bytes_per_second: u64) -> 
 }
 
 async fn condition(target: &Rig, wanted: ReplicaCondition) -> ReplicaReport {
-    let is_wanted = |rig: &Rig| rig.report_of(CONTAINER).is_some_and(|report| report.condition == wanted);
+    let is_wanted =
+        |rig: &Rig| rig.report_of(CONTAINER).is_some_and(|report| report.condition == wanted);
     target.until(is_wanted).await;
     target.report_of(CONTAINER).unwrap()
 }
@@ -101,8 +104,13 @@ async fn fails(target: &Rig) {
     condition(target, ReplicaCondition::CopyFailed).await;
     assert!(leftovers(target).is_empty(), "{:?}", leftovers(target));
     assert!(!target.datanode.report().0[0].is_failed);
-    let (entry, run) = (target.write_request(CONTAINER, 5000, 1), ChunkRun::new(Bytes::from_static(b"x")));
-    target.datanode.write_small_block(entry, run).await.expect("nothing of the copy stands in the way");
+    let (entry, run) =
+        (target.write_request(CONTAINER, 5000, 1), ChunkRun::new(Bytes::from_static(b"x")));
+    target
+        .datanode
+        .write_small_block(entry, run)
+        .await
+        .expect("nothing of the copy stands in the way");
 }
 
 /// Waits until the datanode reports a lost replica, whatever it reports about copies.
@@ -113,7 +121,9 @@ async fn is_lost(target: &Rig) {
 
 fn leftovers(rig: &Rig) -> Vec<String> {
     let mut names = rig.disk.list().unwrap();
-    names.retain(|name| name.ends_with(".copy") || name.ends_with(".container") || name.ends_with(".new"));
+    names.retain(|name| {
+        name.ends_with(".copy") || name.ends_with(".container") || name.ends_with(".new")
+    });
     names
 }
 
@@ -154,7 +164,9 @@ fn a_copy_equals_its_source_also_after_restarts() {
         // A copy can be copied again.
         let third = target_of(&service(&target)).await;
         let mut order = copy_command(&third, Generation(3), 0);
-        let DatanodeAction::CopyReplica { source_generation, .. } = &mut order.action else { unreachable!() };
+        let DatanodeAction::CopyReplica { source_generation, .. } = &mut order.action else {
+            unreachable!()
+        };
         *source_generation = COPY;
         third.scm.command(vec![order]);
         condition(&third, ReplicaCondition::CopyVerified).await;
@@ -172,7 +184,8 @@ fn a_copy_replaces_an_older_replica_on_another_disk() {
         target.disk.kill();
         // The new disk is the emptier one, so the copy goes there.
         let emptier = SimulatedDisk::new(1 << 28);
-        let disks: Vec<Arc<dyn DiskIo>> = vec![Arc::new(target.disk.clone()), Arc::new(emptier.clone())];
+        let disks: Vec<Arc<dyn DiskIo>> =
+            vec![Arc::new(target.disk.clone()), Arc::new(emptier.clone())];
         target.datanode = Datanode::open_on(target.config.clone(), disks).unwrap();
         target.datanode.start(target.scm.clone(), target.datanodes.clone());
         target.datanode.wait_registered().await;
@@ -229,12 +242,18 @@ fn a_crash_of_the_source_at_any_operation_of_a_deletion_under_a_copy_costs_no_bl
             target.scm.command(vec![copy_command(&target, COPY, 1 << 20)]);
             target.until(|rig| rig.report_of(CONTAINER).is_some()).await;
             source.disk.crash_after(step, step);
-            let delete =
-                DatanodeAction::DeleteBlocks { transaction: 2, blocks: vec![LocalId(99)], purged: 0 };
+            let delete = DatanodeAction::DeleteBlocks {
+                transaction: 2,
+                blocks: vec![LocalId(99)],
+                purged: 0,
+            };
             source.command(CONTAINER, delete.clone()).await;
             let is_over = |rig: &Rig| {
                 rig.report_of(CONTAINER).is_some_and(|report| {
-                    matches!(report.condition, ReplicaCondition::CopyVerified | ReplicaCondition::CopyFailed)
+                    matches!(
+                        report.condition,
+                        ReplicaCondition::CopyVerified | ReplicaCondition::CopyFailed
+                    )
                 })
             };
             target.until(is_over).await;
@@ -270,7 +289,9 @@ fn a_crash_at_any_operation_of_dropping_a_replica_leaves_it_whole_or_gone() {
             source.disk.crash_after(step, step * 7);
             source.command(CONTAINER, DatanodeAction::DeleteReplica).await;
             source
-                .until(|rig| rig.datanode.report().0[0].is_failed || rig.report_of(CONTAINER).is_none())
+                .until(|rig| {
+                    rig.datanode.report().0[0].is_failed || rig.report_of(CONTAINER).is_none()
+                })
                 .await;
             if source.disk.cancel_crash() {
                 return false;
@@ -318,11 +339,19 @@ struct Meddled {
 
 #[async_trait]
 impl DatanodeService for Meddled {
-    async fn write_block(&self, request: WriteBlock, body: ChunkStream) -> Result<BlockReceipt, Failure> {
+    async fn write_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkStream,
+    ) -> Result<BlockReceipt, Failure> {
         self.source.write_block(request, body).await
     }
 
-    async fn write_small_block(&self, request: WriteBlock, body: ChunkRun) -> Result<BlockReceipt, Failure> {
+    async fn write_small_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkRun,
+    ) -> Result<BlockReceipt, Failure> {
         self.source.write_small_block(request, body).await
     }
 
@@ -356,7 +385,9 @@ fn what_changes_on_the_way_is_never_a_copy() {
             piece => Some(piece),
         }),
         Arc::new(|number, piece| match piece {
-            ReplicaPiece::Run(run) if number > 8 => Some(ReplicaPiece::Run(ChunkRun::new(flip(run).data))),
+            ReplicaPiece::Run(run) if number > 8 => {
+                Some(ReplicaPiece::Run(ChunkRun::new(flip(run).data)))
+            }
             piece => Some(piece),
         }),
         // Pieces that are missing or changed.
@@ -387,7 +418,8 @@ fn what_changes_on_the_way_is_never_a_copy() {
     for meddle in meddlers {
         simulated(5, async {
             let (source, _) = source().await;
-            let meddled: Arc<dyn DatanodeService> = Arc::new(Meddled { source: service(&source), meddle });
+            let meddled: Arc<dyn DatanodeService> =
+                Arc::new(Meddled { source: service(&source), meddle });
             fails(&target_of(&meddled).await).await;
         });
     }
@@ -438,7 +470,8 @@ fn a_full_disk_fails_the_copy_and_nothing_else() {
         assert!(leftovers(&target).is_empty());
         assert!(!target.datanode.report().0[0].is_failed);
         target.disk.set_capacity(room.capacity);
-        // An order that comes right away is ignored, since SCM may not know yet that the first one failed.
+        // An order that comes right away is ignored, since SCM may not know yet that the first one
+        // failed.
         target.scm.command(vec![copy_command(&target, COPY, 0)]);
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         condition(&target, ReplicaCondition::CopyFailed).await;
@@ -466,7 +499,11 @@ fn a_copy_that_could_not_be_entered_into_the_index_leaves_nothing_when_it_is_dro
         let target = target_on(disk, &service(&source)).await;
         target.scm.command(vec![copy_command(&target, COPY, 0)]);
         is_lost(&target).await;
-        assert_eq!(leftovers(&target), ["0000000000000001.container"], "it has its name, and no rows");
+        assert_eq!(
+            leftovers(&target),
+            ["0000000000000001.container"],
+            "it has its name, and no rows"
+        );
         target.disk.set_capacity(1 << 28);
         let mut drop = target.make_command(CONTAINER, DatanodeAction::DeleteReplica);
         drop.generation = COPY;
@@ -552,7 +589,8 @@ fn orders_are_repeated_replaced_and_taken_back() {
         holds_all(&target, &blocks).await;
         assert_eq!(target.datanode.report().1.len(), 1);
         assert_eq!(target.read(&old, 0, 2).await.unwrap_err().status, Status::NotFound);
-        // An order to drop an earlier generation does not affect the copy, and neither does a repeated copy order.
+        // An order to drop an earlier generation does not affect the copy, and neither does a
+        // repeated copy order.
         target.command(CONTAINER, DatanodeAction::DeleteReplica).await;
         target.scm.command(vec![slow]);
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -585,7 +623,8 @@ fn a_repeated_order_changes_the_share_of_the_bandwidth() {
         target
             .until(|rig| {
                 let report = rig.report_of(CONTAINER);
-                let is_under_way = |condition| matches!(condition, ReplicaCondition::Copying { .. });
+                let is_under_way =
+                    |condition| matches!(condition, ReplicaCondition::Copying { .. });
                 report.is_some_and(|report| is_under_way(report.condition))
             })
             .await;
@@ -603,7 +642,8 @@ fn a_repeated_order_changes_the_share_of_the_bandwidth() {
 fn a_source_that_falls_silent_fails_the_copy() {
     simulated(11, async {
         let (source, _) = source().await;
-        let meddled = Meddled { source: service(&source), meddle: Arc::new(|_, piece| Some(piece)) };
+        let meddled =
+            Meddled { source: service(&source), meddle: Arc::new(|_, piece| Some(piece)) };
         struct Silent(Meddled);
         #[async_trait]
         impl DatanodeService for Silent {
@@ -709,7 +749,10 @@ mod slow {
             }
             crashes += 1;
         }
-        assert!(none > 10 && whole > 1, "{crashes} crashes: {none} left none, {whole} a whole copy");
+        assert!(
+            none > 10 && whole > 1,
+            "{crashes} crashes: {none} left none, {whole} a whole copy"
+        );
     }
 
     #[test]
@@ -734,11 +777,15 @@ mod slow {
                 }
                 target.datanode.shutdown().await;
                 target.reopen().await;
-                let found =
-                    target.report_of(CONTAINER).unwrap_or_else(|| panic!("step {step}: both are lost"));
+                let found = target
+                    .report_of(CONTAINER)
+                    .unwrap_or_else(|| panic!("step {step}: both are lost"));
                 let is_copy = found.generation == COPY;
                 if is_copy {
-                    assert_eq!((found.condition, found.deletion_done), (ReplicaCondition::CopyVerified, 1));
+                    assert_eq!(
+                        (found.condition, found.deletion_done),
+                        (ReplicaCondition::CopyVerified, 1)
+                    );
                     holds_all(&target, &blocks).await;
                 } else {
                     assert_eq!(target.read(&old, 0, 2).await.unwrap(), b"of", "step {step}");
@@ -751,6 +798,9 @@ mod slow {
                 Some(false) => older += 1,
             }
         }
-        assert!(older > 10 && newer > 1, "{older} crashes left the older replica, {newer} the copy");
+        assert!(
+            older > 10 && newer > 1,
+            "{older} crashes left the older replica, {newer} the copy"
+        );
     }
 }

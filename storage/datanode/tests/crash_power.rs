@@ -1,5 +1,5 @@
-//! Power cuts at all kinds of moments. Acknowledged blocks are not lost, incomplete ones are not visible, and deleted
-//! ids cannot be written again.
+//! Power cuts at all kinds of moments. Acknowledged blocks are not lost, incomplete ones are not
+//! visible, and deleted ids cannot be written again.
 
 mod rig;
 
@@ -51,7 +51,8 @@ async fn write_all(rig: Rig, told: Arc<Mutex<Told>>, lane: u64) {
             let transaction = earlier as u64 + 1;
             told.lock().deleted.push((container, blocks.to_vec()));
             let blocks = blocks.map(LocalId).to_vec();
-            rig.command(container, DatanodeAction::DeleteBlocks { transaction, blocks, purged: 0 }).await;
+            rig.command(container, DatanodeAction::DeleteBlocks { transaction, blocks, purged: 0 })
+                .await;
         }
     }
 }
@@ -61,7 +62,8 @@ async fn run_one(crash_after: u64, seed: u64) {
     let mut rig = Rig::on(disk, |config| config.growth_step = 256 << 10).await;
     rig.disk.crash_after(crash_after, seed);
     let told = Arc::new(Mutex::new(Told::default()));
-    let lanes: Vec<_> = (0..4).map(|lane| tokio::spawn(write_all(rig.clone(), told.clone(), lane))).collect();
+    let lanes: Vec<_> =
+        (0..4).map(|lane| tokio::spawn(write_all(rig.clone(), told.clone(), lane))).collect();
     for lane in lanes {
         lane.await.expect("a writer does not panic");
     }
@@ -162,7 +164,8 @@ async fn deletions_go_on_after_the_index_was_lost() {
     };
     rig.command(1, delete(1, 0)).await;
     rig.until(|rig| rig.datanode.report().1[0].deletion_done == 1).await;
-    // Without the index, only the hole says that the block was deleted. It is punched after the report.
+    // Without the index, only the hole says that the block was deleted. It is punched after the
+    // report.
     let deleted = pattern(1, 50_000);
     rig.until(|rig| {
         let file = rig.disk.contents("0000000000000001.container").unwrap();
@@ -202,7 +205,10 @@ async fn no_damaged_page_of_the_index_costs_a_block() {
         rig.disk.damage("index.redb", next as u64 * 4096 + at, &bytes);
         rig.reopen().await;
         for (entry, data) in &entries {
-            assert!(rig.read(entry, 0, entry.length).await.unwrap() == *data, "page {next}, case {cases}");
+            assert!(
+                rig.read(entry, 0, entry.length).await.unwrap() == *data,
+                "page {next}, case {cases}"
+            );
         }
         (page, cases) = (next + 1, cases + 1);
     }

@@ -1,4 +1,5 @@
-//! Failing disks and sectors, before and after the start; what a crash leaves; answers for missing replicas.
+//! Failing disks and sectors, before and after the start; what a crash leaves; answers for missing
+//! replicas.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests")]
 
@@ -59,11 +60,14 @@ async fn is_told(rig: &Rig, container: u64, condition: ReplicaCondition) {
     rig.until(|rig| told(rig, container).iter().any(|report| report.condition == condition)).await;
 }
 
-/// Writes containers until both disks have one. Returns the id of one on the rig's disk and of one on `two`.
+/// Writes containers until both disks have one. Returns the id of one on the rig's disk and of one
+/// on `two`.
 async fn spread(rig: &Rig, two: &SimulatedDisk) -> (u64, u64) {
     for container in 1.. {
         rig.write(container, 1, &pattern(container, 300_000)).await.unwrap();
-        let on = |disk: &SimulatedDisk| names(disk).into_iter().find(|name| name.ends_with(".container"));
+        let on = |disk: &SimulatedDisk| {
+            names(disk).into_iter().find(|name| name.ends_with(".container"))
+        };
         if let (Some(first), Some(second)) = (on(&rig.disk), on(two)) {
             let id = |name: String| u64::from_str_radix(&name[..16], 16).unwrap();
             return (id(first), id(second));
@@ -86,11 +90,13 @@ fn a_block_takes_space_as_its_bytes_arrive() {
         let runs = |count| futures_util::stream::iter(vec![Ok(run.clone()); count]);
         let (resume, resumed) = tokio::sync::oneshot::channel();
         let body = runs(1).chain(futures_util::stream::once(resumed).flat_map(Result::unwrap));
-        let mut stalled = rig.datanode.write_block(rig.write_request(1, 1, 20 * MIB), Box::pin(body));
+        let mut stalled =
+            rig.datanode.write_block(rig.write_request(1, 1, 20 * MIB), Box::pin(body));
         assert!(tokio::time::timeout(Duration::from_secs(1), &mut stalled).await.is_err());
         assert!(free() > before - 4 * MIB);
 
-        // Another block gets the space. The first one then finds the disk full, and leaves nothing behind.
+        // Another block gets the space. The first one then finds the disk full, and leaves nothing
+        // behind.
         let data = pattern(2, 16 * MIB as usize);
         let long = rig.write(1, 2, &data).await.unwrap();
         resume.send(runs(19)).unwrap();
@@ -114,10 +120,12 @@ fn an_index_that_cannot_be_read_is_not_made_again() {
         let mut rig = Rig::new().await;
         let gone = rig.write(1, 1, b"gone").await.unwrap();
         rig.write(2, 1, b"dropped").await.unwrap();
-        let delete = DatanodeAction::DeleteBlocks { transaction: 1, blocks: vec![LocalId(1)], purged: 0 };
+        let delete =
+            DatanodeAction::DeleteBlocks { transaction: 1, blocks: vec![LocalId(1)], purged: 0 };
         rig.command(1, delete).await;
         rig.command(2, DatanodeAction::DeleteReplica).await;
-        rig.until(|rig| rig.report_of(1).unwrap().deletion_done == 1 && rig.report_of(2).is_none()).await;
+        rig.until(|rig| rig.report_of(1).unwrap().deletion_done == 1 && rig.report_of(2).is_none())
+            .await;
         rig.datanode.shutdown().await;
         rig.disk.kill();
         rig.disk.make_unreadable("index.redb", 0, 4096);
@@ -162,7 +170,10 @@ fn a_crash_leaves_suspects_that_are_no_damage_and_go_with_their_id() {
             rig.datanode.shutdown().await;
             rig.reopen().await;
             let report = rig.report_of(1).unwrap();
-            assert!(report.is_sealed && !report.is_unhealthy, "nobody was promised what a crash tore");
+            assert!(
+                report.is_sealed && !report.is_unhealthy,
+                "nobody was promised what a crash tore"
+            );
             assert!(rig.read(&kept, 0, 5000).await.unwrap() == pattern(1, 5000));
             let bytes = rig.disk.contents(NAME).unwrap();
             assert_eq!(bytes.len() as u64, report.written_bytes, "what no extent got is cut off");
@@ -177,10 +188,16 @@ fn a_crash_leaves_suspects_that_are_no_damage_and_go_with_their_id() {
             // The suspect is remembered, so a restart gives the same answer.
             rig.restart(true).await;
             assert_eq!(rig.fetch(1).await.err().unwrap().status, Status::Corrupt);
-            let delete = DatanodeAction::DeleteBlocks { transaction: 1, blocks: vec![LocalId(7)], purged: 0 };
+            let delete = DatanodeAction::DeleteBlocks {
+                transaction: 1,
+                blocks: vec![LocalId(7)],
+                purged: 0,
+            };
             rig.command(1, delete).await;
-            rig.until(|rig| rig.disk.contents(NAME).unwrap()[header_at..].iter().all(|byte| *byte == 0))
-                .await;
+            rig.until(|rig| {
+                rig.disk.contents(NAME).unwrap()[header_at..].iter().all(|byte| *byte == 0)
+            })
+            .await;
             assert!(rig.fetch(1).await.is_ok());
             rig.restart(false).await;
             assert!(rig.read(&kept, 0, 5000).await.unwrap() == pattern(1, 5000));
@@ -195,8 +212,11 @@ fn deletions_out_of_turn_and_without_room_change_nothing() {
     simulated(2, async {
         let rig = Rig::new().await;
         let first = rig.write(1, 1, &pattern(1, 9000)).await.unwrap();
-        let delete =
-            |transaction| DatanodeAction::DeleteBlocks { transaction, blocks: vec![LocalId(1)], purged: 0 };
+        let delete = |transaction| DatanodeAction::DeleteBlocks {
+            transaction,
+            blocks: vec![LocalId(1)],
+            purged: 0,
+        };
         rig.command(1, delete(2)).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         let before = rig.report_of(1).unwrap();
@@ -307,7 +327,8 @@ fn replicas_of_a_disk_that_fails_are_reported_lost_and_others_go_on() {
             let (rig, two) = two_disks().await;
             let (one_id, two_id) = spread(&rig, &two).await;
             let data = pattern(one_id, 300_000);
-            let kept = rig.write(one_id, 1, &data).await.expect("the repeat of a write is answered");
+            let kept =
+                rig.write(one_id, 1, &data).await.expect("the repeat of a write is answered");
             let lost = rig.write(two_id, 1, &pattern(two_id, 300_000)).await.unwrap();
             match fault {
                 "sync" => {
@@ -325,7 +346,8 @@ fn replicas_of_a_disk_that_fails_are_reported_lost_and_others_go_on() {
             assert_eq!(report.generation, Generation(1));
             assert_eq!(rig.read(&kept, 0, 300_000).await.unwrap(), data, "{fault}");
             assert!(rig.read(&lost, 0, 1).await.is_err());
-            let failed: Vec<bool> = rig.datanode.report().0.iter().map(|disk| disk.is_failed).collect();
+            let failed: Vec<bool> =
+                rig.datanode.report().0.iter().map(|disk| disk.is_failed).collect();
             assert_eq!(failed, [false, true], "{fault}");
             rig.write(100, 1, b"elsewhere").await.unwrap();
         }
@@ -365,7 +387,8 @@ fn a_process_without_open_files_keeps_its_disks_and_replicas() {
         rig.write(3, 1, b"new").await.unwrap();
         assert!(!rig.datanode.report().0[0].is_failed && !rig.report_of(1).unwrap().is_unhealthy);
 
-        // At the start it is not a disk's fault either, so the datanode must not start without this disk.
+        // At the start it is not a disk's fault either, so the datanode must not start without this
+        // disk.
         rig.datanode.shutdown().await;
         rig.disk.kill();
         rig.disk.set_faults(Faults { has_no_files: true, ..Faults::default() });
@@ -437,7 +460,11 @@ fn an_unreadable_sector_costs_one_container_its_health() {
             }
             rig.reopen().await;
             let report = rig.report_of(1).unwrap();
-            assert!(report.is_sealed && report.is_unhealthy && report.condition == ReplicaCondition::Whole);
+            assert!(
+                report.is_sealed
+                    && report.is_unhealthy
+                    && report.condition == ReplicaCondition::Whole
+            );
             assert!(rig.read(&small, 0, 3000).await.unwrap() == pattern(1, 3000));
             assert!(rig.read(&other, 0, 3000).await.unwrap() == pattern(3, 3000));
             assert!(!rig.datanode.report().0[0].is_failed);
@@ -456,7 +483,10 @@ fn a_file_that_is_gone_is_a_lost_replica_until_it_is_dropped() {
         rig.reopen().await;
         for is_orderly in [true, false] {
             let report = rig.report_of(1).unwrap();
-            assert_eq!((report.condition, report.generation), (ReplicaCondition::Lost, Generation(1)));
+            assert_eq!(
+                (report.condition, report.generation),
+                (ReplicaCondition::Lost, Generation(1))
+            );
             assert_eq!(rig.write(1, 2, b"beside it").await.unwrap_err().status, Status::Refused);
             rig.command(1, DatanodeAction::Close).await;
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -528,8 +558,11 @@ fn commands_for_what_was_never_here_end() {
         assert_eq!((report.block_count, report.generation), (0, Generation(1)));
         assert_eq!(rig.write(1, 1, b"late").await.unwrap_err().status, Status::Refused);
         // Ids that were deleted before the first block arrived stay barred. Others may be written.
-        rig.command(2, DatanodeAction::DeleteBlocks { transaction: 1, blocks: vec![LocalId(5)], purged: 0 })
-            .await;
+        rig.command(
+            2,
+            DatanodeAction::DeleteBlocks { transaction: 1, blocks: vec![LocalId(5)], purged: 0 },
+        )
+        .await;
         rig.until(|rig| rig.report_of(2).is_some_and(|report| report.deletion_done == 1)).await;
         assert_eq!(rig.write(2, 5, b"dead").await.unwrap_err().status, Status::Refused);
         rig.write(2, 6, b"alive").await.unwrap();
@@ -564,12 +597,16 @@ fn what_may_be_on_a_missing_disk_does_not_begin_anew() {
         rig.write(NEWEST + 1, 1, b"new").await.unwrap();
         rig.command(NEWEST + 2, DatanodeAction::Close).await;
         rig.until(|rig| rig.report_of(NEWEST + 2).is_some_and(|report| report.is_sealed)).await;
-        // A second registration gives a newer number. It is ignored, since these containers were opened in between.
+        // A second registration gives a newer number. It is ignored, since these containers were
+        // opened in between.
         rig.scm.newest.store(NEWEST + 50, std::sync::atomic::Ordering::SeqCst);
         rig.scm.has_forgotten.store(true, std::sync::atomic::Ordering::SeqCst);
         let registrations = |rig: &Rig| {
             let requests = rig.scm.requests.lock();
-            requests.iter().filter(|request| matches!(request, ScmRequest::RegisterDatanode(_))).count()
+            requests
+                .iter()
+                .filter(|request| matches!(request, ScmRequest::RegisterDatanode(_)))
+                .count()
         };
         let before = registrations(&rig);
         rig.until(|rig| registrations(rig) > before).await;
@@ -589,7 +626,8 @@ async fn a_directory_that_cannot_be_made_is_left_out_if_another_can() {
     };
     let refused = open(vec![bad.clone()]).await.unwrap().err().unwrap();
     assert!(matches!(refused, OpenError::Unreachable { .. }), "{refused}");
-    // The bad directory may hold the datanode's identity, so the empty one beside it is not formatted.
+    // The bad directory may hold the datanode's identity, so the empty one beside it is not
+    // formatted.
     let refused = open(vec![bad.clone(), good.clone()]).await.unwrap().err().unwrap();
     assert!(matches!(refused, OpenError::Unreachable { .. }), "{refused}");
     let first = open(vec![good.clone()]).await.unwrap().unwrap();
@@ -641,9 +679,12 @@ fn a_killed_node_does_nothing_more_and_its_successor_finds_what_was_acknowledged
                 rig
             })
             .await;
-            let entry =
-                rig.write(1, 3, &pattern(3, 20_000)).await.expect("the repeat of a write is answered");
-            // The power fails first, then the tasks end. Dropping them must not write anything more.
+            let entry = rig
+                .write(1, 3, &pattern(3, 20_000))
+                .await
+                .expect("the repeat of a write is answered");
+            // The power fails first, then the tasks end. Dropping them must not write anything
+            // more.
             disk.crash(seed);
             let at_the_cut = disk.trace_hash();
             platform::node::kill(NODE);

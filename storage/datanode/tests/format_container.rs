@@ -1,7 +1,8 @@
 //! Committed bytes of each released layout must still decode, and encode to the same bytes.
 
 use datanode::extent::{
-    ContainerHeader, ExtentHeader, ExtentTrailer, Salt, Seal, decode_seal, encode_seal, extent_bytes,
+    ContainerHeader, ExtentHeader, ExtentTrailer, Salt, Seal, decode_seal, encode_seal,
+    extent_bytes,
 };
 use datanode::identity::{Identity, NotAnIdentity};
 use datanode::members;
@@ -43,8 +44,7 @@ fn block() -> BlockId {
 }
 
 const CONTAINER_V1: &str = "467a436f6e746e72010000000300000002010000000000000300000000000000aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a5a000000000000000000000000000000005491c75e6992b616";
-const SEAL_V1: &str =
-    "467a5365616c6564020100000000000003000000000000000090000000000000000000000000000087fd27ab91cd01cb";
+const SEAL_V1: &str = "467a5365616c6564020100000000000003000000000000000090000000000000000000000000000087fd27ab91cd01cb";
 const HEADER_V1: &str = "467a426c6f636b31020100000000000003000000000000000b0a0000000000007700000000000000701101000000000000000100010000004a691592eb8423fa";
 const TRAILER_V1: &str = "467a426c6b456e64020100000000000003000000000000000b0a000000000000770000000000000070110100000000008877665544332211530d5aa30844d2b1";
 const IDENTITY_V1: &str = "467a4469736b496401000000aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaabbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbcccccccccccccccccccccccccccccccc94c6fe2551b0c3c1";
@@ -66,7 +66,10 @@ fn seal_of_layout_1() {
     let page = encode_seal(&container(), 0x9000, 0);
     assert!(page[48..].iter().all(|byte| *byte == 0));
     assert_eq!(hex(&page[..48]), SEAL_V1);
-    assert_eq!(decode_seal(&unhex(SEAL_V1), &container()), Some(Seal { end: 0x9000, deletion_done: 0 }));
+    assert_eq!(
+        decode_seal(&unhex(SEAL_V1), &container()),
+        Some(Seal { end: 0x9000, deletion_done: 0 })
+    );
     let other = ContainerHeader { generation: Generation(4), ..container() };
     assert_eq!(decode_seal(&unhex(SEAL_V1), &other), None);
 }
@@ -118,8 +121,11 @@ fn extent_of_layout_1() {
 
 #[test]
 fn identity_of_version_1() {
-    let identity =
-        Identity { cluster: ClusterId(uuid(0xaa)), datanode: DatanodeId(uuid(0xbb)), disk: uuid(0xcc) };
+    let identity = Identity {
+        cluster: ClusterId(uuid(0xaa)),
+        datanode: DatanodeId(uuid(0xbb)),
+        disk: uuid(0xcc),
+    };
     assert_eq!(hex(&identity.encode()), IDENTITY_V1);
     assert_eq!(Identity::decode(&unhex(IDENTITY_V1)), Ok(identity));
     assert_eq!(Identity::decode(b""), Err(NotAnIdentity::Damaged));

@@ -1,9 +1,12 @@
-//! Scans of damaged container files. They find every block whose bytes are intact, and never one that was not written.
+//! Scans of damaged container files. They find every block whose bytes are intact, and never one
+//! that was not written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use datanode::extent::{ContainerHeader, ExtentHeader, ExtentTrailer, PAGE_BYTES, Salt, encode_crcs};
+use datanode::extent::{
+    ContainerHeader, ExtentHeader, ExtentTrailer, PAGE_BYTES, Salt, encode_crcs,
+};
 use datanode::layout::{ContainerLayout, layout};
 use datanode::recovery::{Scan, scan};
 use platform::disk::{BlockFile, DiskIo, OpenMode};
@@ -54,7 +57,8 @@ fn extent(
         reserved,
         is_exact: reserved == length,
     };
-    let trailer = ExtentTrailer { block: block(local), generation: header.generation, nonce, length, digest };
+    let trailer =
+        ExtentTrailer { block: block(local), generation: header.generation, nonce, length, digest };
     let mut bytes = head.encode(offset, &header.salt).to_vec();
     bytes.extend_from_slice(data);
     let mut tail = encode_crcs(&run.crcs);
@@ -90,7 +94,8 @@ fn build(lengths: &[(usize, usize)]) -> Built {
         let data: Vec<u8> = (0..*length).map(|at| (at * 31 + number * 7 + 1) as u8).collect();
         let offset = bytes.len();
         let local = number as u64 + 10;
-        let made = extent(&header, local, local * 1000, &data, (length + slack) as u64, offset as u64);
+        let made =
+            extent(&header, local, local * 1000, &data, (length + slack) as u64, offset as u64);
         blocks.insert(local, (offset, made.len(), data));
         bytes.extend_from_slice(&made);
     }
@@ -223,7 +228,8 @@ fn bytes_of_a_former_file_or_of_another_place_do_not_pass() {
 
 #[test]
 fn data_that_imitates_extents_does_not_pass() {
-    // A user knows everything but the salt and puts complete extents at page boundaries of a block, which is then torn.
+    // A user knows everything but the salt and puts complete extents at page boundaries of a block,
+    // which is then torn.
     let mine = header(1);
     let guess = Salt([0; 16]);
     let page = PAGE_BYTES as usize;

@@ -20,7 +20,9 @@ use wire::status::Status;
 #[tokio::test]
 async fn what_was_written_is_read_in_any_range() {
     let rig = Rig::new().await;
-    for (local, length) in [(1, 1), (2, 4096), (3, 65_536), (4, 70_000), (5, 300_000), (6, 3_000_000)] {
+    for (local, length) in
+        [(1, 1), (2, 4096), (3, 65_536), (4, 70_000), (5, 300_000), (6, 3_000_000)]
+    {
         let data = pattern(local, length);
         let entry = rig.write(1, local, &data).await.unwrap();
         for (from, to) in
@@ -63,8 +65,12 @@ impl Recorder for Counters {
 #[test]
 fn reads_of_clients_are_counted_by_block_and_copies_are_not() {
     let counters = Counters::default();
-    let counted =
-        || (counters.get("datanode_blocks_read_total"), counters.get("datanode_block_read_bytes_total"));
+    let counted = || {
+        (
+            counters.get("datanode_blocks_read_total"),
+            counters.get("datanode_block_read_bytes_total"),
+        )
+    };
     metrics::with_local_recorder(&counters, || {
         simulated(1, async {
             let rig = Rig::new().await;
@@ -91,7 +97,10 @@ async fn streamed_blocks_of_known_and_unknown_length_come_back() {
         for reserved in [length as u64, length as u64 + 1, 6 << 20] {
             let data = pattern(local, length);
             let entry = rig.stream(1, local, &data, reserved).await.unwrap();
-            assert!(rig.read(&entry, 0, length as u64).await.unwrap() == data, "{length} in {reserved}");
+            assert!(
+                rig.read(&entry, 0, length as u64).await.unwrap() == data,
+                "{length} in {reserved}"
+            );
             local += 1;
         }
     }
@@ -134,7 +143,11 @@ async fn an_orderly_restart_goes_on_writing() {
 async fn an_id_is_written_once() {
     let rig = Rig::new().await;
     let first = rig.write(1, 7, b"the first").await.unwrap();
-    assert_eq!(rig.write(1, 7, b"the first").await.unwrap(), first, "a repeat is answered as before");
+    assert_eq!(
+        rig.write(1, 7, b"the first").await.unwrap(),
+        first,
+        "a repeat is answered as before"
+    );
     assert_eq!(rig.stream(1, 7, b"the first", 9).await.unwrap(), first);
     assert_eq!(rig.write(1, 7, b"the other").await.unwrap_err().status, Status::Refused);
     assert_eq!(rig.stream(1, 7, b"the other", 9).await.unwrap_err().status, Status::Refused);
@@ -199,7 +212,8 @@ async fn damaged_short_and_long_bodies_leave_nothing() {
     let mut damaged = ChunkRun::new(Bytes::from(vec![1; 100_000]));
     damaged.crcs[1] ^= 1;
     let request = rig.write_request(1, 1, 100_000);
-    let failure = rig.datanode.write_small_block(request.clone(), damaged.clone()).await.unwrap_err();
+    let failure =
+        rig.datanode.write_small_block(request.clone(), damaged.clone()).await.unwrap_err();
     assert_eq!(failure.status, Status::Corrupt);
     let body = Box::pin(futures_util::stream::iter([Ok(damaged)]));
     assert_eq!(rig.datanode.write_block(request, body).await.unwrap_err().status, Status::Corrupt);
@@ -207,10 +221,14 @@ async fn damaged_short_and_long_bodies_leave_nothing() {
     let run = ChunkRun::new(Bytes::from(vec![1; 100]));
     for length in [0, 99, 101] {
         let request = rig.write_request(1, 1, length);
-        let failure = rig.datanode.write_small_block(request.clone(), run.clone()).await.unwrap_err();
+        let failure =
+            rig.datanode.write_small_block(request.clone(), run.clone()).await.unwrap_err();
         assert_eq!(failure.status, Status::Invalid);
         let body = Box::pin(futures_util::stream::iter([Ok(run.clone())]));
-        assert_eq!(rig.datanode.write_block(request, body).await.unwrap_err().status, Status::Invalid);
+        assert_eq!(
+            rig.datanode.write_block(request, body).await.unwrap_err().status,
+            Status::Invalid
+        );
     }
     // The id can still be written, and nothing of the failed writes is counted.
     let entry = rig.write(1, 1, b"good").await.unwrap();
@@ -290,8 +308,11 @@ async fn blocks_that_cannot_be_read_are_reported_until_they_are_deleted() {
     // Block 4 is no longer live. Block 2 is, and it is still damaged.
     rig.command(1, check(&[(1, 2)])).await;
     rig.until(|rig| reported(rig, &[2])).await;
-    rig.command(1, DatanodeAction::DeleteBlocks { transaction: 1, blocks: vec![LocalId(2)], purged: 0 })
-        .await;
+    rig.command(
+        1,
+        DatanodeAction::DeleteBlocks { transaction: 1, blocks: vec![LocalId(2)], purged: 0 },
+    )
+    .await;
     rig.until(|rig| reported(rig, &[])).await;
     assert!(!rig.report_of(1).unwrap().is_unhealthy, "what is left is whole");
 }
@@ -378,9 +399,16 @@ fn a_block_that_comes_too_slowly_does_not_keep_a_closing_container_from_its_seal
         ends.send(vec![2; 65_536]).await.unwrap();
         drop(ends);
         ended.await.unwrap().expect("it came in time");
-        assert!(!stalled.is_finished() && !rig.report_of(1).unwrap().is_sealed, "a slow client has minutes");
+        assert!(
+            !stalled.is_finished() && !rig.report_of(1).unwrap().is_sealed,
+            "a slow client has minutes"
+        );
         rig.until(|rig| rig.report_of(1).unwrap().is_sealed).await;
-        assert_eq!(stalled.await.unwrap().unwrap_err().status, Status::Refused, "this datanode is well");
+        assert_eq!(
+            stalled.await.unwrap().unwrap_err().status,
+            Status::Refused,
+            "this datanode is well"
+        );
         assert_eq!(rig.report_of(1).unwrap().block_count, 2 + others.get());
         assert_eq!(rig.read(&kept, 0, 4).await.unwrap(), b"kept");
     });
@@ -392,7 +420,8 @@ async fn deleted_blocks_are_gone_and_their_space_too() {
     let gone = rig.write(1, 1, &pattern(1, 500_000)).await.unwrap();
     let kept = rig.write(1, 2, &pattern(2, 500_000)).await.unwrap();
     let name = "0000000000000001.container";
-    let gone_at = rig::position_of(&rig.disk.contents(name).unwrap(), &pattern(1, 500_000)[..64]) as usize;
+    let gone_at =
+        rig::position_of(&rig.disk.contents(name).unwrap(), &pattern(1, 500_000)[..64]) as usize;
     let blocks = vec![gone.block.local, wire::ids::LocalId(3)];
     rig.command(1, DatanodeAction::DeleteBlocks { transaction: 1, blocks, purged: 0 }).await;
     rig.until(|rig| rig.datanode.report().1[0].deletion_done == 1).await;
@@ -470,7 +499,8 @@ async fn commands_of_old_leaders_and_other_generations_do_nothing() {
 async fn a_failed_sync_takes_the_disk_out_before_anyone_is_answered() {
     let rig = Rig::new().await;
     let entry = rig.write(1, 1, b"before").await.unwrap();
-    rig.disk.set_faults(platform::simulated::Faults { next_sync_fails: true, ..Default::default() });
+    rig.disk
+        .set_faults(platform::simulated::Faults { next_sync_fails: true, ..Default::default() });
     assert_eq!(rig.write(1, 2, b"lost").await.unwrap_err().status, Status::Internal);
     assert!(rig.datanode.report().0[0].is_failed);
     let syncs = rig.disk.sync_count();

@@ -6,8 +6,8 @@
 //!   operator <--ListUnreadableBlocks-- what no replica can give <--unreadable blocks in its reports
 //! ```
 //!
-//! Only the leader's memory holds this. OM asks again each day and after each change of its leader, and datanodes keep
-//! what they found, so nothing needs to be logged here.
+//! Only the leader's memory holds this. OM asks again each day and after each change of its leader,
+//! and datanodes keep what they found, so nothing needs to be logged here.
 //!
 //! Not here: what becomes of damaged replicas (`replication`), which keys have these blocks (OM).
 
@@ -18,7 +18,8 @@ use consensus::Rows;
 use wire::ids::{BlockId, ContainerId, DatanodeId, LocalId};
 use wire::operator::{DamageScope, ListUnreadableBlocks, PAGE_MAX};
 use wire::scm::{
-    CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand, ReplicaCondition, UNREADABLE_BLOCKS_MAX,
+    CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand, ReplicaCondition,
+    UNREADABLE_BLOCKS_MAX,
 };
 use wire::status::{Failure, Status};
 
@@ -30,7 +31,8 @@ use crate::server::Scm;
 
 /// Maximum number of checks that wait for their datanodes. OM sends further ones later.
 const WAITING_MAX: usize = 256;
-/// A check is dropped after this many milliseconds. Its datanodes are away, and its list is getting old.
+/// A check is dropped after this many milliseconds. Its datanodes are away, and its list is getting
+/// old.
 const WAITING_MS: u64 = 60_000;
 /// Maximum number of checks in the answer to one heartbeat.
 const TOLD_AT_ONCE_MAX: usize = 4;
@@ -41,7 +43,8 @@ const GONE_MAX: usize = 10_000;
 #[derive(Default)]
 pub(crate) struct Checks {
     waiting: VecDeque<Waiting>,
-    /// Blocks that OM uses, in containers that SCM does not have. Only an old backup of OM leads to that.
+    /// Blocks that OM uses, in containers that SCM does not have. Only an old backup of OM leads to
+    /// that.
     gone: BTreeMap<ContainerId, BTreeSet<LocalId>>,
 }
 
@@ -65,15 +68,22 @@ impl Checks {
         }
     }
 
-    /// Returns the orders for the checks that were not sent to a datanode yet. Drops the checks that are over.
-    fn due(&mut self, scene: &Scene<'_, impl Rows>, datanode: DatanodeId, term: u64) -> Vec<DatanodeCommand> {
+    /// Returns the orders for the checks that were not sent to a datanode yet. Drops the checks
+    /// that are over.
+    fn due(
+        &mut self,
+        scene: &Scene<'_, impl Rows>,
+        datanode: DatanodeId,
+        term: u64,
+    ) -> Vec<DatanodeCommand> {
         let mut commands = Vec::new();
         self.waiting.retain_mut(|waiting| {
             let id = waiting.check.container;
             let row = match container(scene.rows, id) {
                 Ok(Some(row)) => row,
                 Ok(None) => return false,
-                // The other checks and the heartbeat must not fail with this one. OM asks for it again.
+                // The other checks and the heartbeat must not fail with this one. OM asks for it
+                // again.
                 Err(error) => {
                     tracing::error!(container = %id, %error, "the blocks of a container cannot be checked");
                     return false;
@@ -101,16 +111,26 @@ impl Checks {
 
 impl Scm {
     /// Accepts a list of blocks from OM, for the datanodes that should have them.
-    pub(crate) async fn check_blocks(&self, leader: &Leader, check: CheckBlocks) -> Result<(), Failure> {
+    pub(crate) async fn check_blocks(
+        &self,
+        leader: &Leader,
+        check: CheckBlocks,
+    ) -> Result<(), Failure> {
         let view = self.read().await?;
-        let row = container(&*view, check.container).map_err(|error| crate::error::store_failure(&error))?;
+        let row = container(&*view, check.container)
+            .map_err(|error| crate::error::store_failure(&error))?;
         let mut checks = leader.checks.lock();
-        if row.is_none_or(|row| matches!(row.state, ContainerState::Deleting | ContainerState::Deleted)) {
+        if row.is_none_or(|row| {
+            matches!(row.state, ContainerState::Deleting | ContainerState::Deleted)
+        }) {
             checks.note_gone(&check);
             return Ok(());
         }
         if checks.waiting.len() >= WAITING_MAX {
-            return Err(Failure::new(Status::Retry, "datanodes are still looking for other blocks"));
+            return Err(Failure::new(
+                Status::Retry,
+                "datanodes are still looking for other blocks",
+            ));
         }
         let since_ms = self.clock().steady_ns() / 1_000_000;
         checks.waiting.push_back(Waiting { check, since_ms, told: BTreeSet::new() });
@@ -127,7 +147,9 @@ impl Scm {
             return Ok(Vec::new());
         }
         let view = self.view()?;
-        self.decide(leader, &view, |scene| Ok(leader.checks.lock().due(scene, datanode, leader.term)))
+        self.decide(leader, &view, |scene| {
+            Ok(leader.checks.lock().due(scene, datanode, leader.term))
+        })
     }
 
     pub(crate) async fn list_unreadable(
@@ -155,7 +177,8 @@ impl Scm {
             .collect();
         let mut count = 0;
         self.look_at_each(leader, &view, ContainerId(before), |scene, id, row| {
-            let blocks = in_containers(id, scene.damaged_blocks(id, row, request.scope)).filter(is_wanted);
+            let blocks =
+                in_containers(id, scene.damaged_blocks(id, row, request.scope)).filter(is_wanted);
             let known = found.len();
             found.extend(blocks.take(max - count));
             count += found.len() - known;
@@ -169,22 +192,31 @@ impl Scm {
 }
 
 impl<R: Rows> Scene<'_, R> {
-    fn damaged_blocks(&self, id: ContainerId, row: &ContainerRow, scope: DamageScope) -> Vec<LocalId> {
+    fn damaged_blocks(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        scope: DamageScope,
+    ) -> Vec<LocalId> {
         let reports = row.valid().filter_map(|replica| self.stored(id, replica));
         let anywhere: BTreeSet<LocalId> =
             reports.flat_map(|report| report.unreadable.iter().copied()).collect();
         match scope {
             _ if anywhere.is_empty() => Vec::new(),
             DamageScope::AllReplicas => self.unreadable(id, row),
-            DamageScope::SomeReplicas => {
-                anywhere.difference(&self.unreadable(id, row).into_iter().collect()).copied().collect()
+            DamageScope::SomeReplicas => anywhere
+                .difference(&self.unreadable(id, row).into_iter().collect())
+                .copied()
+                .collect(),
+            DamageScope::Needing(datanode) if self.needs(id, row, datanode) => {
+                anywhere.into_iter().collect()
             }
-            DamageScope::Needing(datanode) if self.needs(id, row, datanode) => anywhere.into_iter().collect(),
             DamageScope::Needing(_) => Vec::new(),
         }
     }
 
-    /// Whether the replica on `datanode` may have a block that no reachable VALID replica can return.
+    /// Whether the replica on `datanode` may have a block that no reachable VALID replica can
+    /// return.
     pub(crate) fn may_have_last_copy(
         &self,
         id: ContainerId,
@@ -196,7 +228,8 @@ impl<R: Rows> Scene<'_, R> {
         row.kept_on(datanode).is_some() && self.unreadable(id, row).into_iter().any(may_have)
     }
 
-    /// Returns the blocks that no reachable replica can return. A replica that has not reported yet may have them all.
+    /// Returns the blocks that no reachable replica can return. A replica that has not reported yet
+    /// may have them all.
     fn unreadable(&self, id: ContainerId, row: &ContainerRow) -> Vec<LocalId> {
         if matches!(row.state, ContainerState::Deleting | ContainerState::Deleted) {
             return Vec::new();
@@ -207,7 +240,8 @@ impl<R: Rows> Scene<'_, R> {
                 continue;
             }
             let report = self.fleet.report(replica.datanode, id, replica.generation);
-            let Some(report) = report.filter(|report| report.condition != ReplicaCondition::Lost) else {
+            let Some(report) = report.filter(|report| report.condition != ReplicaCondition::Lost)
+            else {
                 return Vec::new();
             };
             common = Some(match common {
@@ -259,7 +293,12 @@ mod tests {
         let mut checks = Checks::default();
         for id in (1..=3).map(ContainerId) {
             store.write(|batch| save(batch, CONTAINER, &id.to_be_bytes(), &row)).unwrap();
-            let check = CheckBlocks { container: id, first: LocalId(0), last: LocalId(1), live: Vec::new() };
+            let check = CheckBlocks {
+                container: id,
+                first: LocalId(0),
+                last: LocalId(1),
+                live: Vec::new(),
+            };
             checks.waiting.push_back(Waiting { check, since_ms: 0, told: BTreeSet::new() });
         }
         store.corrupt_row(CONTAINER, &ContainerId(2).to_be_bytes());
@@ -273,7 +312,8 @@ mod tests {
         };
         // The datanode has not reported its replicas yet, so the checks wait for it.
         assert!(checks.due(&scene, datanode, 1).is_empty());
-        let left: Vec<u64> = checks.waiting.iter().map(|waiting| waiting.check.container.0).collect();
+        let left: Vec<u64> =
+            checks.waiting.iter().map(|waiting| waiting.check.container.0).collect();
         assert_eq!(left, [1, 3]);
     }
 }

@@ -1,4 +1,5 @@
-//! The commands in SCM's Raft log. Variants and fields are only appended, never reordered, renamed or removed.
+//! The commands in SCM's Raft log. Variants and fields are only appended, never reordered, renamed
+//! or removed.
 //!
 //! Every random choice and the proposer's time are in the command, so that applying it is pure.
 
@@ -51,7 +52,8 @@ pub(crate) enum Command {
     ForgetDatanode(ForgetDatanode),
     /// Makes up for a lost end of this log.
     MakeUpForLoss(MakeUpForLoss),
-    /// Lists what a datanode has of a container as INVALID, so that it is not deleted without a read-back.
+    /// Lists what a datanode has of a container as INVALID, so that it is not deleted without a
+    /// read-back.
     KeepReplica(KeepReplica),
     /// Makes an INVALID replica VALID, because it has the last copy of a block.
     ReinstateReplica(ReinstateReplica),
@@ -65,7 +67,8 @@ pub(crate) struct GrantLease {
     pub(crate) replication: Replication,
     /// The open container chosen, if one fits.
     pub(crate) container: Option<ContainerId>,
-    /// The members of a new container, used if `container` is absent or no longer open. Empty if there are too few.
+    /// The members of a new container, used if `container` is absent or no longer open. Empty if
+    /// there are too few.
     pub(crate) members: Vec<DatanodeId>,
     pub(crate) count: u64,
     pub(crate) now_ms: UnixMs,
@@ -202,7 +205,8 @@ pub(crate) struct SetDatanode {
     pub(crate) datanode: DatanodeId,
     pub(crate) operational: OperationalState,
     pub(crate) maintenance_until_ms: Option<UnixMs>,
-    /// Refuses the command if fewer other datanodes are in service, because the check before counted on them.
+    /// Refuses the command if fewer other datanodes are in service, because the check before
+    /// counted on them.
     #[serde(default)]
     pub(crate) others_in_service: Option<u64>,
 }
@@ -210,7 +214,8 @@ pub(crate) struct SetDatanode {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ForgetDatanode {
     pub(crate) datanode: DatanodeId,
-    /// Containers that lose their replica there. The datanode's row goes with the command that `is_last`.
+    /// Containers that lose their replica there. The datanode's row goes with the command that
+    /// `is_last`.
     pub(crate) containers: Vec<ContainerId>,
     pub(crate) is_last: bool,
 }

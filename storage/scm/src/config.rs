@@ -18,14 +18,17 @@ pub struct ScmConfig {
     pub place: consensus::Place,
     /// The id of the cluster. Datanodes of other clusters are refused.
     pub cluster: ClusterId,
-    /// Containers are closed when they are nearly this long. Datanodes have the same setting. 5 GiB as in Ozone, so
-    /// that copying a container takes a minute on a 1 Gbit/s link.
+    /// Containers are closed when they are nearly this long. Datanodes have the same setting. 5 GiB
+    /// as in Ozone, so that copying a container takes a minute on a 1 Gbit/s link.
     pub container_bytes_max: u64,
-    /// Number of open containers per replication type before leases share them. 1: more do not help a single disk.
+    /// Number of open containers per replication type before leases share them. 1: more do not help
+    /// a single disk.
     pub open_containers: usize,
-    /// Maximum number of open containers per replication type. Beyond it, the fullest is closed. 16.
+    /// Maximum number of open containers per replication type. Beyond it, the fullest is
+    /// closed. 16.
     pub open_containers_max: usize,
-    /// Interval of the datanodes' heartbeats. 1 s, so that a dead node is noticed within `write_silence_ms`.
+    /// Interval of the datanodes' heartbeats. 1 s, so that a dead node is noticed within
+    /// `write_silence_ms`.
     pub heartbeat_interval_ms: u64,
     /// A datanode silent for this long gets no new writes. 5 s.
     pub write_silence_ms: u64,
@@ -33,22 +36,26 @@ pub struct ScmConfig {
     pub stale_silence_ms: u64,
     /// A datanode silent for this long is dead, and its open containers are closed. 60 s.
     pub dead_silence_ms: u64,
-    /// How long a datanode gets no new writes after a writer failed at it, even if it reports. Does not apply if too
-    /// few others are left. 15 s: a disk that hangs has mostly shown itself by then.
+    /// How long a datanode gets no new writes after a writer failed at it, even if it reports. Does
+    /// not apply if too few others are left. 15 s: a disk that hangs has mostly shown itself by
+    /// then.
     pub failed_writer_ms: u64,
-    /// How long to wait before a dead node's replica is replaced, if its container has others. 5 min, because most
-    /// nodes that die are back after a restart.
+    /// How long to wait before a dead node's replica is replaced, if its container has others. 5
+    /// min, because most nodes that die are back after a restart.
     pub repair_delay_ms: u64,
     /// Maximum number of copies under way in the whole cluster. 4.
     pub repair_copies_max: usize,
-    /// Bytes per second that all copies together may use, 0 for no limit. 256 MiB leaves most of a 10 Gbit/s link.
+    /// Bytes per second that all copies together may use, 0 for no limit. 256 MiB leaves most of a
+    /// 10 Gbit/s link.
     pub repair_bandwidth: u64,
-    /// A copy without progress for this long is given up. 2 min: datanodes give up a silent source after 30 s.
+    /// A copy without progress for this long is given up. 2 min: datanodes give up a silent source
+    /// after 30 s.
     pub copy_silence_ms: u64,
-    /// Number of healthy replicas that a container keeps elsewhere while a node is in maintenance (at most its target).
-    /// 2, so that one more may fail meanwhile.
+    /// Number of healthy replicas that a container keeps elsewhere while a node is in maintenance
+    /// (at most its target). 2, so that one more may fail meanwhile.
     pub maintenance_replicas: usize,
-    /// Maximum number of containers visited in one step. 4096 take about 10 ms, and heartbeats wait meanwhile.
+    /// Maximum number of containers visited in one step. 4096 take about 10 ms, and heartbeats wait
+    /// meanwhile.
     pub look_step: usize,
     /// Interval between new block token keys. 24 h, so that a stolen key is not useful for long.
     pub token_key_rotation_ms: u64,
@@ -86,17 +93,20 @@ impl ScmConfig {
         }
     }
 
-    /// Returns the free space below which a container is closed: one block, but at most a tenth of the container.
+    /// Returns the free space below which a container is closed: one block, but at most a tenth of
+    /// the container.
     pub(crate) fn room_min(&self) -> u64 {
         BLOCK_BYTES_MAX.min(self.container_bytes_max / 10)
     }
 
-    /// Returns how long a new key is valid. It signs for one rotation, and must outlive the tokens that it signed.
+    /// Returns how long a new key is valid. It signs for one rotation, and must outlive the tokens
+    /// that it signed.
     pub(crate) fn token_key_life_ms(&self) -> u64 {
         let outlives = BLOCK_TOKEN_LIFE_MS + 2 * CLOCK_SKEW_MS + TOKEN_KEY_PUBLISH_MS;
         self.token_key_rotation_ms + self.token_key_rotation_ms.max(outlives)
     }
 }
 
-/// OM gets a new key this long after the datanodes do, so that none of them meets a token it cannot check.
+/// OM gets a new key this long after the datanodes do, so that none of them meets a token it cannot
+/// check.
 pub(crate) const TOKEN_KEY_PUBLISH_MS: u64 = 60_000;

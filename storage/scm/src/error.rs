@@ -1,4 +1,5 @@
-//! The crate's errors. `ScmError` is for the operator who starts SCM. Callers get a `wire::status::Failure`.
+//! The crate's errors. `ScmError` is for the operator who starts SCM. Callers get a
+//! `wire::status::Failure`.
 
 use consensus::{ProposeError, ReadError, StoreError};
 use wire::status::{Failure, Status};

@@ -1,7 +1,9 @@
-//! What the leader of one term remembers of datanodes: when each last reported, and what. Never logged.
+//! What the leader of one term remembers of datanodes: when each last reported, and what. Never
+//! logged.
 //!
-//! A new leader starts with an empty fleet. It knows nothing of a node until the node has registered with it, so it
-//! never acts on a report from an earlier term. All times are of the steady clock and are passed in.
+//! A new leader starts with an empty fleet. It knows nothing of a node until the node has
+//! registered with it, so it never acts on a report from an earlier term. All times are of the
+//! steady clock and are passed in.
 //!
 //! A registration reports everything, so what a registered node does not report is not there.
 //!
@@ -145,7 +147,8 @@ impl Fleet {
         self.nodes.insert(id, node);
     }
 
-    /// Records reported changes. Returns false if this start of the datanode is unknown here: it must register again.
+    /// Records reported changes. Returns false if this start of the datanode is unknown here: it
+    /// must register again.
     pub(crate) fn heartbeat(&mut self, id: DatanodeId, news: News, now_ns: u64) -> bool {
         let found = self.nodes.get_mut(&id).filter(|node| node.incarnation == news.incarnation);
         let Some(node) = found else { return false };
@@ -162,7 +165,8 @@ impl Fleet {
         true
     }
 
-    /// Records a writer's complaint. The datanode gets no new writes for a while, unless too few others are left.
+    /// Records a writer's complaint. The datanode gets no new writes for a while, unless too few
+    /// others are left.
     pub(crate) fn complain(&mut self, id: DatanodeId, now_ns: u64) {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.failed_ns = Some(now_ns);
@@ -189,18 +193,25 @@ impl Fleet {
         self.nodes.get(&id)?.replicas.get(&(container, generation))
     }
 
-    /// Returns the report of the datanode's replica of a container, of any generation, if it can be read at least in part.
+    /// Returns the report of the datanode's replica of a container, of any generation, if it can be
+    /// read at least in part.
     pub(crate) fn stored(&self, id: DatanodeId, container: ContainerId) -> Option<&ReplicaReport> {
         let lives = self.nodes.get(&id)?.replicas.range((container, Generation(0))..);
-        let mut reports = lives.map(|(_, report)| report).take_while(|report| report.container == container);
+        let mut reports =
+            lives.map(|(_, report)| report).take_while(|report| report.container == container);
         reports.find(|report| {
             matches!(report.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified)
         })
     }
 
-    /// Whether the datanode's reports in this term still show anything of the container up to this generation: a
-    /// replica, a copy under way or failed, or what is left of a lost one.
-    pub(crate) fn has_up_to(&self, id: DatanodeId, container: ContainerId, generation: Generation) -> bool {
+    /// Whether the datanode's reports in this term still show anything of the container up to this
+    /// generation: a replica, a copy under way or failed, or what is left of a lost one.
+    pub(crate) fn has_up_to(
+        &self,
+        id: DatanodeId,
+        container: ContainerId,
+        generation: Generation,
+    ) -> bool {
         let Some(node) = self.nodes.get(&id) else { return false };
         let mut lives = node.replicas.range((container, Generation(0))..=(container, generation));
         lives.any(|(_, report)| report.condition != ReplicaCondition::Dropped)
@@ -211,7 +222,8 @@ impl Fleet {
         self.nodes.remove(&id);
     }
 
-    /// Returns how long the datanode has been silent. If it is silent since this leader began, counts from then.
+    /// Returns how long the datanode has been silent. If it is silent since this leader began,
+    /// counts from then.
     pub(crate) fn silence_ms(&self, id: DatanodeId, now_ns: u64) -> u64 {
         let heard_ns = self.nodes.get(&id).map_or(self.since_ns, |node| node.heard_ns);
         now_ns.saturating_sub(heard_ns) / 1_000_000
@@ -233,15 +245,23 @@ impl Fleet {
         }
     }
 
-    /// Whether new writes may go there: it has just reported, its clock is right, and no writer has just failed there.
+    /// Whether new writes may go there: it has just reported, its clock is right, and no writer has
+    /// just failed there.
     pub(crate) fn is_writable(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> bool {
         self.is_speaking(config, id, now_ns) && self.complaint_ms(config, id, now_ns).is_none()
     }
 
-    /// Returns how many milliseconds ago a writer complained of it. None if never, or too long ago to count.
-    pub(crate) fn complaint_ms(&self, config: &ScmConfig, id: DatanodeId, now_ns: u64) -> Option<u64> {
+    /// Returns how many milliseconds ago a writer complained of it. None if never, or too long ago
+    /// to count.
+    pub(crate) fn complaint_ms(
+        &self,
+        config: &ScmConfig,
+        id: DatanodeId,
+        now_ns: u64,
+    ) -> Option<u64> {
         let failed_ns = self.nodes.get(&id)?.failed_ns?;
-        Some(now_ns.saturating_sub(failed_ns) / 1_000_000).filter(|ago_ms| *ago_ms < config.failed_writer_ms)
+        Some(now_ns.saturating_sub(failed_ns) / 1_000_000)
+            .filter(|ago_ms| *ago_ms < config.failed_writer_ms)
     }
 
     /// Like `is_writable`, but a writer may just have failed there.
@@ -256,8 +276,10 @@ impl Fleet {
             Some(ReplicaCondition::Copying { received_bytes }) => received_bytes,
             _ => 0,
         };
-        let progress =
-            self.copies.entry((id, life)).or_insert(CopyProgress { received_bytes, moved_ns: now_ns });
+        let progress = self
+            .copies
+            .entry((id, life))
+            .or_insert(CopyProgress { received_bytes, moved_ns: now_ns });
         if received_bytes != progress.received_bytes {
             *progress = CopyProgress { received_bytes, moved_ns: now_ns };
         }
@@ -326,7 +348,8 @@ impl Node {
             ReplicaCondition::Whole | ReplicaCondition::CopyVerified | ReplicaCondition::Dropped
         );
         if is_alone {
-            // A verified copy replaces what was there before, and a drop removes everything up to its generation.
+            // A verified copy replaces what was there before, and a drop removes everything up to
+            // its generation.
             let older = self.replicas.range((container, Generation(0))..(container, generation));
             let older: Vec<Life> = older.map(|(life, _)| *life).collect();
             for life in older {
@@ -366,7 +389,13 @@ mod tests {
             disk: String::new(),
             unreadable: Vec::new(),
         };
-        News { incarnation: 7, disks: Vec::new(), replicas: vec![report], is_clock_off: false, sequence }
+        News {
+            incarnation: 7,
+            disks: Vec::new(),
+            replicas: vec![report],
+            is_clock_off: false,
+            sequence,
+        }
     }
 
     #[test]

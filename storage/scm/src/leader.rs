@@ -1,13 +1,17 @@
-//! What the leader of one term knows and does: the fleet, decisions on reports, the regular pass over all containers.
+//! What the leader of one term knows and does: the fleet, decisions on reports, the regular pass
+//! over all containers.
 //!
-//! Every term begins with a fresh `Leader` and its worker. When the term ends, the worker is dropped at whatever step
-//! it is. That is harmless, because every step is a logged command that `apply` checks. In a new term all timers start
-//! anew, nodes are unknown until they have registered, and earlier reports do not count.
+//! Every term begins with a fresh `Leader` and its worker. When the term ends, the worker is
+//! dropped at whatever step it is. That is harmless, because every step is a logged command that
+//! `apply` checks. In a new term all timers start anew, nodes are unknown until they have
+//! registered, and earlier reports do not count.
 //!
-//! Decisions on reports read this replica's newest rows without asking a quorum. Their result is either proposed, and
-//! checked again by `apply`, or an order that stays true for ever (see `orders`). So heartbeats cost no round trip.
+//! Decisions on reports read this replica's newest rows without asking a quorum. Their result is
+//! either proposed, and checked again by `apply`, or an order that stays true for ever (see
+//! `orders`). So heartbeats cost no round trip.
 //!
-//! Not here: who leads, and when terms begin and end (`consensus`); policy (`prepare`, `replication`, `orders`).
+//! Not here: who leads, and when terms begin and end (`consensus`); policy (`prepare`,
+//! `replication`, `orders`).
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -32,8 +36,8 @@ use crate::orders::{Voice, note_orders};
 use crate::prepare::{Scene, datanodes};
 use crate::replication::{Findings, next_operational, watch_copies};
 use crate::schema::{
-    CONTAINER, ContainerRow, META, active_containers, containers_with_deletions, load, meta, parse_number,
-    scan, tended_containers,
+    CONTAINER, ContainerRow, META, active_containers, containers_with_deletions, load, meta,
+    parse_number, scan, tended_containers,
 };
 use crate::server::Scm;
 use crate::state::{Reply, live_keys};
@@ -44,10 +48,11 @@ pub(crate) struct Leader {
     pub(crate) fleet: Mutex<Fleet>,
     /// Allows one grant at a time. Two at once would each open a container where one is enough.
     pub(crate) granting: tokio::sync::Mutex<()>,
-    /// Allows one pass over the reports at a time. Two at once could each give up a replica that the other
-    /// counts on.
+    /// Allows one pass over the reports at a time. Two at once could each give up a replica that
+    /// the other counts on.
     attending: tokio::sync::Mutex<()>,
-    /// Allows one change of a datanode's state at a time. What follows from one request must not undo the next.
+    /// Allows one change of a datanode's state at a time. What follows from one request must not
+    /// undo the next.
     pub(crate) wishing: tokio::sync::Mutex<()>,
     /// Allows one new token key at a time.
     rotating: tokio::sync::Mutex<()>,
@@ -85,7 +90,8 @@ impl Leader {
         self.pass.lock().last.clone()
     }
 
-    /// Begins the pass anew, because an operator's request for a datanode has made its findings obsolete.
+    /// Begins the pass anew, because an operator's request for a datanode has made its findings
+    /// obsolete.
     pub(crate) fn begin_pass_anew(&self) {
         *self.pass.lock() = Pass::default();
     }
@@ -137,7 +143,8 @@ impl Scm {
         self.rotate_token_keys(leader).await?;
         let view = self.view()?;
         let now_ns = self.clock().steady_ns();
-        watch_copies(&mut leader.fleet.lock(), &view, now_ns).map_err(|error| store_failure(&error))?;
+        watch_copies(&mut leader.fleet.lock(), &view, now_ns)
+            .map_err(|error| store_failure(&error))?;
         self.propose_all(self.decide(leader, &view, |scene| scene.keep_unlisted())?).await?;
         self.attend(leader, None).await?;
         self.pass_on(leader).await?;
@@ -149,7 +156,8 @@ impl Scm {
         Ok(())
     }
 
-    /// Proposes what the reports call for, in the given containers or wherever something is under way.
+    /// Proposes what the reports call for, in the given containers or wherever something is under
+    /// way.
     pub(crate) async fn attend(
         &self,
         leader: &Leader,
@@ -168,7 +176,8 @@ impl Scm {
         self.propose_all(commands).await
     }
 
-    /// Takes the next step of the pass over all containers. After the last step, draws conclusions from the whole pass.
+    /// Takes the next step of the pass over all containers. After the last step, draws conclusions
+    /// from the whole pass.
     async fn pass_on(&self, leader: &Leader) -> Result<(), Failure> {
         let no_wish_meanwhile = leader.wishing.lock().await;
         let view = self.view()?;
@@ -185,7 +194,10 @@ impl Scm {
             }
             pass.after = rows.last().map_or(ContainerId(0), |(id, _)| *id);
             if is_whole {
-                *pass = Pass { last: Some(Arc::new(std::mem::take(&mut pass.findings))), ..Pass::default() };
+                *pass = Pass {
+                    last: Some(Arc::new(std::mem::take(&mut pass.findings))),
+                    ..Pass::default()
+                };
             }
             Ok((to_attend, is_whole))
         })?;
@@ -201,13 +213,15 @@ impl Scm {
     }
 
     async fn conclude_pass(&self, leader: &Leader) -> Result<(), Failure> {
-        // Lock first. A request that was under way has then discarded the findings that it made obsolete.
+        // Lock first. A request that was under way has then discarded the findings that it made
+        // obsolete.
         let _no_wish_meanwhile = leader.wishing.lock().await;
         let Some(findings) = leader.findings() else { return Ok(()) };
         metrics::repair(&findings);
         let view = self.view()?;
         let seed = wire::random::u64();
-        let plan = self.decide(leader, &view, |scene| scene.plan_read_backs(&findings.to_read_back, seed))?;
+        let plan = self
+            .decide(leader, &view, |scene| scene.plan_read_backs(&findings.to_read_back, seed))?;
         leader.fleet.lock().read_backs.update(plan, self.clock().steady_ns());
 
         let commands = self.decide(leader, &view, |scene| {
@@ -262,18 +276,19 @@ impl Scm {
         Ok(commands)
     }
 
-    /// Calls `visit` for every container after `after`, ascending, until it breaks. Works in steps. Between them the
-    /// fleet is unlocked and other tasks can run, so that heartbeats are answered.
+    /// Calls `visit` for every container after `after`, ascending, until it breaks. Works in steps.
+    /// Between them the fleet is unlocked and other tasks can run, so that heartbeats are answered.
     pub(crate) async fn look_at_each(
         &self,
         leader: &Leader,
         view: &ReadView,
         mut after: ContainerId,
-        mut visit: impl FnMut(&Scene<'_, ReadView>, ContainerId, &ContainerRow) -> ControlFlow<()> + Send,
+        mut visit: impl FnMut(&Scene<'_, ReadView>, ContainerId, &ContainerRow) -> ControlFlow<()>
+        + Send,
     ) -> Result<(), Failure> {
         loop {
-            let (rows, is_whole) =
-                next_rows(view, after, self.config().look_step).map_err(|error| store_failure(&error))?;
+            let (rows, is_whole) = next_rows(view, after, self.config().look_step)
+                .map_err(|error| store_failure(&error))?;
             let flow = self.decide(leader, view, |scene| {
                 Ok(rows.iter().try_for_each(|(id, row)| visit(scene, *id, row)))
             })?;
@@ -309,7 +324,8 @@ impl Scm {
     pub(crate) async fn checking_keys(&self, leader: &Leader) -> Result<Vec<TokenKey>, Failure> {
         for _ in 0..2 {
             let view = self.view()?;
-            let keys = live_keys(&view, self.clock().now_ms()).map_err(|error| store_failure(&error))?;
+            let keys =
+                live_keys(&view, self.clock().now_ms()).map_err(|error| store_failure(&error))?;
             if !keys.is_empty() {
                 return Ok(keys.into_iter().map(|(key, _)| key).collect());
             }
@@ -319,7 +335,8 @@ impl Scm {
         Ok(Vec::new())
     }
 
-    /// Returns the keys that OM may sign with, the one to use last. New keys wait until every datanode knows them.
+    /// Returns the keys that OM may sign with, the one to use last. New keys wait until every
+    /// datanode knows them.
     pub(crate) fn signing_keys(&self, view: &ReadView) -> Result<Vec<TokenKey>, Failure> {
         let now_ms = self.clock().now_ms();
         let mut keys = live_keys(view, now_ms).map_err(|error| store_failure(&error))?;
@@ -330,9 +347,11 @@ impl Scm {
         Ok(keys.into_iter().map(|(key, _)| key).collect())
     }
 
-    /// Sets the state's time back if it is ahead of the clock by more than the clocks of two leaders may differ.
+    /// Sets the state's time back if it is ahead of the clock by more than the clocks of two
+    /// leaders may differ.
     async fn follow_clock_back(&self) -> Result<(), Failure> {
-        let last = load::<u64>(&self.view()?, META, meta::CLOCK).map_err(|error| store_failure(&error))?;
+        let last =
+            load::<u64>(&self.view()?, META, meta::CLOCK).map_err(|error| store_failure(&error))?;
         let now_ms = self.clock().now_ms();
         let back_ms = last.unwrap_or(0).saturating_sub(now_ms);
         if back_ms > CLOCK_SKEW_MS {
@@ -348,8 +367,9 @@ impl Scm {
         let view = self.view()?;
         let now_ms = self.clock().now_ms();
         let keys = live_keys(&view, now_ms).map_err(|error| store_failure(&error))?;
-        let due_ms =
-            keys.last().map(|(_, made_ms)| made_ms.saturating_add(self.config().token_key_rotation_ms));
+        let due_ms = keys
+            .last()
+            .map(|(_, made_ms)| made_ms.saturating_add(self.config().token_key_rotation_ms));
         if due_ms.is_some_and(|due_ms| now_ms < due_ms) {
             return Ok(());
         }
@@ -395,7 +415,9 @@ fn log_state_change(command: &Command) {
         Command::CloseContainers(close) => {
             tracing::info!(containers = ?close.containers, "closing containers");
         }
-        Command::SealContainer(seal) => tracing::info!(container = seal.container.0, "container closed"),
+        Command::SealContainer(seal) => {
+            tracing::info!(container = seal.container.0, "container closed")
+        }
         Command::InvalidateReplicas(out) => {
             tracing::info!(container = out.container.0, replicas = ?out.replicas, "leaving out replicas");
         }

@@ -8,12 +8,14 @@
 //!      orders <---------------+  +-- fleet (memory of one term: when datanodes reported, and what)
 //! ```
 //!
-//! * `state/`: the core, one file per noun. `command`: what the log holds. `schema`: tables and rows.
-//! * `prepare`: the leader's decisions about leases and closing. `replication`: those about replicas. `placement`:
-//!   which datanodes hold them. `orders`: what datanodes must do. All of these depend only on rows and reports.
+//! * `state/`: the core, one file per noun. `command`: what the log holds. `schema`: tables and
+//!   rows.
+//! * `prepare`: the leader's decisions about leases and closing. `replication`: those about
+//!   replicas. `placement`: which datanodes hold them. `orders`: what datanodes must do. All of
+//!   these depend only on rows and reports.
 //! * `read_back`: the proof that a replica can be given up. `checks`: which blocks cannot be read.
-//! * `fleet`: liveness and reports. `leader`: the memory and regular work of one term. `server`: calls in and out.
-//!   `operator`: operators' calls. `status`: what operators see.
+//! * `fleet`: liveness and reports. `leader`: the memory and regular work of one term. `server`:
+//!   calls in and out. `operator`: operators' calls. `status`: what operators see.
 //!
 //! Not here: which blocks are in use (only OM knows), the data of blocks (`datanode`).
 

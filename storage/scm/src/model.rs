@@ -1,10 +1,11 @@
-//! Tests the leader's decisions and `apply` against a model of datanodes. Writes, dead nodes, lost disks, damage, lost
-//! and late orders, and new leaders come in any order.
+//! Tests the leader's decisions and `apply` against a model of datanodes. Writes, dead nodes, lost
+//! disks, damage, lost and late orders, and new leaders come in any order.
 //!
-//! The model knows what each datanode really holds and which blocks were acknowledged to users. So it can check what
-//! the design promises: every VALID replica holds every acknowledged block; the last VALID replica stays; no needed
-//! replica is dropped; only sealed replicas are copied; once faults stop, every container reaches its target.
-//! With blocks that are damaged or missing unnoticed, it checks that the last good copy of each block stays.
+//! The model knows what each datanode really holds and which blocks were acknowledged to users. So
+//! it can check what the design promises: every VALID replica holds every acknowledged block; the
+//! last VALID replica stays; no needed replica is dropped; only sealed replicas are copied; once
+//! faults stop, every container reaches its target. With blocks that are damaged or missing
+//! unnoticed, it checks that the last good copy of each block stays.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -14,8 +15,9 @@ use proptest::prelude::*;
 use wire::block::{DatanodeAddress, Replication, TokenKey};
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{
-    BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand, Degraded, DiskReport,
-    GrantLease, LiveBlockList, LogDeletions, ReplicaCondition, ReplicaReport, WantedBlockList,
+    BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DatanodeCommand, Degraded,
+    DiskReport, GrantLease, LiveBlockList, LogDeletions, ReplicaCondition, ReplicaReport,
+    WantedBlockList,
 };
 
 use crate::command::{self, Command};
@@ -37,7 +39,8 @@ const SECOND_NS: u64 = 1_000_000_000;
 #[derive(Debug, Clone, Default)]
 struct Stored {
     blocks: BTreeSet<u64>,
-    /// Whether a block that is not in `blocks` is damaged, not missing. The next full read notices that.
+    /// Whether a block that is not in `blocks` is damaged, not missing. The next full read notices
+    /// that.
     has_rot: bool,
     is_sealed: bool,
     deletion_done: u64,
@@ -48,7 +51,8 @@ struct Stored {
 
 impl Stored {
     fn is_whole(&self) -> bool {
-        matches!(self.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified) && !self.is_damaged
+        matches!(self.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified)
+            && !self.is_damaged
     }
 }
 
@@ -61,7 +65,8 @@ struct Machine {
     answers: BTreeMap<Life, ReplicaCondition>,
     buried: BTreeMap<ContainerId, Generation>,
     has_lost: bool,
-    /// The reports that SCM received last. Heartbeats report only containers that have changed since.
+    /// The reports that SCM received last. Heartbeats report only containers that have changed
+    /// since.
     told: Vec<ReplicaReport>,
 }
 
@@ -89,7 +94,8 @@ struct World {
     next_block: u64,
     /// Whether VALID replicas have lost blocks unnoticed.
     has_rot: bool,
-    /// Replicas that were listed again after their rows were removed. An earlier order to drop them may still arrive.
+    /// Replicas that were listed again after their rows were removed. An earlier order to drop them
+    /// may still arrive.
     relisted: BTreeSet<(DatanodeId, Life)>,
 }
 
@@ -101,8 +107,9 @@ impl World {
     fn new() -> Self {
         let mut config = ScmConfig::new("unused".into(), ClusterId::default());
         config.repair_copies_max = 3;
-        let machines = (0..NODES)
-            .map(|number| (node(number), Machine { is_alive: true, incarnation: 1, ..Machine::default() }));
+        let machines = (0..NODES).map(|number| {
+            (node(number), Machine { is_alive: true, incarnation: 1, ..Machine::default() })
+        });
         let mut world = Self {
             store: MemoryStore::new(TABLES),
             config,
@@ -155,15 +162,20 @@ impl World {
     fn apply(&mut self, command: Command) -> Reply {
         let before: BTreeMap<_, _> = self.rows().into_iter().collect();
         if let Command::BeginCopy(copy) = &command {
-            let source = &self.machines[&copy.source.0].replicas.get(&(copy.container, copy.source.1));
+            let source =
+                &self.machines[&copy.source.0].replicas.get(&(copy.container, copy.source.1));
             assert!(source.is_none_or(|source| source.is_sealed), "an unsealed replica is copied");
         }
         let text = format!("{command:?}");
         let reply = self.store.write(|batch| apply(batch, command)).unwrap();
         for (id, row) in self.rows() {
             let had_valid = before.get(&id).is_some_and(|row| row.valid().count() > 0);
-            let is_retired = matches!(row.state, ContainerState::Deleting | ContainerState::Deleted);
-            assert!(!had_valid || is_retired || row.valid().count() > 0, "{text} took the last of {id}");
+            let is_retired =
+                matches!(row.state, ContainerState::Deleting | ContainerState::Deleted);
+            assert!(
+                !had_valid || is_retired || row.valid().count() > 0,
+                "{text} took the last of {id}"
+            );
         }
         self.check(&text);
         reply
@@ -175,7 +187,8 @@ impl World {
             let Some(acknowledged) = self.acknowledged.get(&id) else { continue };
             if self.has_rot {
                 let stored = self.machines.values().flat_map(|machine| &machine.replicas);
-                let held = stored.filter(|(life, _)| life.0 == id).flat_map(|(_, stored)| &stored.blocks);
+                let held =
+                    stored.filter(|(life, _)| life.0 == id).flat_map(|(_, stored)| &stored.blocks);
                 assert!(
                     acknowledged.is_subset(&held.copied().collect()),
                     "{row:?} lost a block after {after}"
@@ -187,10 +200,14 @@ impl World {
                 match machine.replicas.get(&(id, replica.generation)) {
                     Some(stored) if stored.is_whole() => {
                         let missing: Vec<_> = acknowledged.difference(&stored.blocks).collect();
-                        assert!(missing.is_empty(), "{replica:?} of {id} lacks {missing:?} after {after}");
+                        assert!(
+                            missing.is_empty(),
+                            "{replica:?} of {id} lacks {missing:?} after {after}"
+                        );
                     }
                     Some(stored) => {
-                        let is_copying = matches!(stored.condition, ReplicaCondition::Copying { .. });
+                        let is_copying =
+                            matches!(stored.condition, ReplicaCondition::Copying { .. });
                         assert!(!is_copying, "{replica:?} of {id} is not verified after {after}");
                     }
                     None => {
@@ -206,10 +223,9 @@ impl World {
 
     fn reports(machine: &Machine) -> Vec<ReplicaReport> {
         let stored = machine.replicas.iter().map(|(life, stored)| (*life, stored.clone()));
-        let answers = machine
-            .answers
-            .iter()
-            .map(|(life, condition)| (*life, Stored { condition: *condition, ..Stored::default() }));
+        let answers = machine.answers.iter().map(|(life, condition)| {
+            (*life, Stored { condition: *condition, ..Stored::default() })
+        });
         stored
             .chain(answers)
             .map(|((container, generation), stored)| ReplicaReport {
@@ -300,7 +316,8 @@ impl World {
         let life = (container, generation);
         match command.action {
             DatanodeAction::Close => {
-                let is_buried = machine.buried.get(&container).is_some_and(|dead| *dead >= generation);
+                let is_buried =
+                    machine.buried.get(&container).is_some_and(|dead| *dead >= generation);
                 let has_any = machine.replicas.keys().any(|life| life.0 == container);
                 if let Some(stored) = machine.replicas.get_mut(&life) {
                     stored.is_sealed |= stored.is_whole() || stored.is_damaged;
@@ -325,14 +342,17 @@ impl World {
             DatanodeAction::CheckBlocks(_) => unreachable!("nobody asks for it here"),
             DatanodeAction::ReadBack { ticket, blocks } => {
                 let stored = machine.replicas.get_mut(&life);
-                let Some(stored) = stored.filter(|stored| stored.condition != ReplicaCondition::Lost) else {
+                let Some(stored) =
+                    stored.filter(|stored| stored.condition != ReplicaCondition::Lost)
+                else {
                     return;
                 };
                 stored.is_sealed = true;
                 stored.is_damaged |= stored.has_rot;
                 let unreadable =
                     blocks.live_ids().filter(|local| !stored.blocks.contains(&local.0)).collect();
-                let answer = BlocksReadBack { datanode: id, container, generation, ticket, unreadable };
+                let answer =
+                    BlocksReadBack { datanode: id, container, generation, ticket, unreadable };
                 self.fleet.read_backs.take_answer(answer, self.now_ns);
             }
             DatanodeAction::DeleteReplica => {
@@ -357,9 +377,12 @@ impl World {
                 self.check_still_held(container);
             }
             DatanodeAction::CopyReplica { source, source_generation, .. } => {
-                let is_buried = machine.buried.get(&container).is_some_and(|dead| *dead >= generation);
-                let has_later =
-                    machine.replicas.keys().any(|there| there.0 == container && there.1 >= generation);
+                let is_buried =
+                    machine.buried.get(&container).is_some_and(|dead| *dead >= generation);
+                let has_later = machine
+                    .replicas
+                    .keys()
+                    .any(|there| there.0 == container && there.1 >= generation);
                 if !is_buried && !has_later {
                     let stored = Stored {
                         condition: ReplicaCondition::Copying { received_bytes: 0 },
@@ -375,7 +398,8 @@ impl World {
     /// Checks that a dropped replica is logged as DELETING, or does not belong to the container.
     fn check_not_needed(store: &MemoryStore, id: DatanodeId, life: Life) {
         let row = crate::schema::container(&store.view(), life.0).unwrap().unwrap();
-        let ours: Option<&ReplicaRow> = row.replicas.iter().find(|replica| replica.life() == (id, life.1));
+        let ours: Option<&ReplicaRow> =
+            row.replicas.iter().find(|replica| replica.life() == (id, life.1));
         assert!(
             ours.is_none_or(|replica| replica.state == ReplicaState::Deleting),
             "{ours:?} of {} was dropped",
@@ -383,9 +407,12 @@ impl World {
         );
     }
 
-    /// Checks that some VALID replica still holds what was acknowledged. No fault of the model takes the last one.
+    /// Checks that some VALID replica still holds what was acknowledged. No fault of the model
+    /// takes the last one.
     fn check_still_held(&self, container: ContainerId) {
-        let Some(acknowledged) = self.acknowledged.get(&container).filter(|blocks| !blocks.is_empty()) else {
+        let Some(acknowledged) =
+            self.acknowledged.get(&container).filter(|blocks| !blocks.is_empty())
+        else {
             return;
         };
         assert!(
@@ -398,7 +425,8 @@ impl World {
     fn holders(&self, container: ContainerId) -> usize {
         let row = self.row(container);
         let holds = |replica: &&ReplicaRow| {
-            let stored = self.machines[&replica.datanode].replicas.get(&(container, replica.generation));
+            let stored =
+                self.machines[&replica.datanode].replicas.get(&(container, replica.generation));
             stored.is_some_and(Stored::is_whole)
         };
         row.valid().filter(holds).count()
@@ -420,8 +448,10 @@ impl World {
             if let Some(original) = there.replicas.get_mut(&(life.0, source_generation)) {
                 original.is_damaged |= original.has_rot;
             }
-            let original = there.replicas.get(&(life.0, source_generation)).filter(|_| there.is_alive);
-            let copied = original.filter(|original| original.is_whole() && original.is_sealed).cloned();
+            let original =
+                there.replicas.get(&(life.0, source_generation)).filter(|_| there.is_alive);
+            let copied =
+                original.filter(|original| original.is_whole() && original.is_sealed).cloned();
             let machine = self.machines.get_mut(&id).unwrap();
             match copied {
                 Some(copied) => {
@@ -439,8 +469,14 @@ impl World {
 
     /// Answers SCM's questions as OM, with at most two blocks in a list.
     fn list_live_blocks(&mut self) {
-        for WantedBlockList { container, first, ticket } in self.fleet.read_backs.wanted_lists(self.now_ns) {
-            let live = self.acknowledged.get(&container).into_iter().flat_map(|live| live.range(first.0..));
+        for WantedBlockList { container, first, ticket } in
+            self.fleet.read_backs.wanted_lists(self.now_ns)
+        {
+            let live = self
+                .acknowledged
+                .get(&container)
+                .into_iter()
+                .flat_map(|live| live.range(first.0..));
             let live: Vec<_> = live.take(2).map(|local| (LocalId(*local), 1)).collect();
             let last = live.get(1).map_or(LocalId(u64::MAX), |(local, _)| *local);
             let blocks = CheckBlocks { container, first, last, live };
@@ -487,7 +523,8 @@ impl World {
         }
         watch_copies(&mut self.fleet, &self.store.view(), self.now_ns).unwrap();
         let view = self.store.view();
-        let mut busy: BTreeSet<ContainerId> = active_containers(&view).unwrap().into_iter().collect();
+        let mut busy: BTreeSet<ContainerId> =
+            active_containers(&view).unwrap().into_iter().collect();
         busy.extend(tended_containers(&view).unwrap());
         busy.extend(containers_with_deletions(&view).unwrap());
         drop(view);
@@ -509,13 +546,16 @@ impl World {
         }
         for (id, row) in datanodes(&self.store.view()).unwrap() {
             let needing = findings.by_node.get(&id).map_or(0, |counts| counts.1);
-            if let Some((operational, until_ms)) = next_operational(&row, needing, self.now_ns / 1_000_000) {
+            if let Some((operational, until_ms)) =
+                next_operational(&row, needing, self.now_ns / 1_000_000)
+            {
                 self.set(id, operational, until_ms);
             }
         }
         self.seed += 1;
         let seed = self.seed;
-        let plan = self.decide(|scene| scene.plan_read_backs(&findings.to_read_back, seed).unwrap());
+        let plan =
+            self.decide(|scene| scene.plan_read_backs(&findings.to_read_back, seed).unwrap());
         self.fleet.read_backs.update(plan, self.now_ns);
         self.list_live_blocks();
         for command in self.decide(|scene| scene.begin_copies(&findings.shortages, seed).unwrap()) {
@@ -536,14 +576,21 @@ impl World {
         let Reply::Lease(lease) = self.apply(Command::GrantLease(grant.command)) else { return };
         self.next_block += 1;
         let block = BlockId { container: lease.container, local: LocalId(self.next_block) };
-        let members: BTreeSet<DatanodeId> = lease.pipeline.members.iter().map(|member| member.id).collect();
+        let members: BTreeSet<DatanodeId> =
+            lease.pipeline.members.iter().map(|member| member.id).collect();
         let mut acknowledged = BTreeSet::new();
         for (at, member) in members.iter().enumerate() {
             let machine = self.machines.get_mut(member).unwrap();
             let is_buried = machine.buried.contains_key(&lease.container);
             let life = (lease.container, lease.generation);
-            let has_other = machine.replicas.keys().any(|there| there.0 == life.0 && there.1 != life.1);
-            if !machine.is_alive || mask & (1 << at) != 0 || is_buried || has_other || machine.has_lost {
+            let has_other =
+                machine.replicas.keys().any(|there| there.0 == life.0 && there.1 != life.1);
+            if !machine.is_alive
+                || mask & (1 << at) != 0
+                || is_buried
+                || has_other
+                || machine.has_lost
+            {
                 continue;
             }
             let stored = machine.replicas.entry(life).or_default();
@@ -587,7 +634,9 @@ impl World {
         let Some(block) = blocks.get(which % blocks.len().max(1)).copied() else { return };
         self.acknowledged.get_mut(&block.container).unwrap().remove(&block.local.0);
         self.deletion_batch += 1;
-        for command in cut_deletions(&LogDeletions { batch: self.deletion_batch, blocks: vec![block] }) {
+        for command in
+            cut_deletions(&LogDeletions { batch: self.deletion_batch, blocks: vec![block] })
+        {
             self.apply(command);
         }
     }
@@ -598,15 +647,20 @@ impl World {
         self.apply(Command::CloseContainers(command::CloseContainers { containers: open, now_ms }));
     }
 
-    /// Loses or damages a disk, but only if every container on it keeps two whole VALID replicas elsewhere.
+    /// Loses or damages a disk, but only if every container on it keeps two whole VALID replicas
+    /// elsewhere.
     fn break_disk(&mut self, id: DatanodeId, is_lost: bool) {
         let is_bearable = self.rows().iter().all(|(container, row)| {
             let has_it = row.valid().any(|replica| replica.datanode == id);
             !has_it || self.holders(*container) > 2
         });
-        // A real copy may have read the bytes before the damage. So a node that is being copied from is not broken.
+        // A real copy may have read the bytes before the damage. So a node that is being copied
+        // from is not broken.
         let is_copied = self.machines.values().any(|machine| {
-            machine.replicas.values().any(|stored| stored.source.is_some_and(|source| source.0 == id))
+            machine
+                .replicas
+                .values()
+                .any(|stored| stored.source.is_some_and(|source| source.0 == id))
         });
         if !is_bearable || is_copied {
             return;
@@ -680,11 +734,13 @@ impl World {
         }
     }
 
-    /// Applies an operator's request, for one datanode at a time: the others must suffice for all containers.
+    /// Applies an operator's request, for one datanode at a time: the others must suffice for all
+    /// containers.
     fn wish(&mut self, id: DatanodeId, which: u8) {
         let nodes = datanodes(&self.store.view()).unwrap();
-        let is_other_out =
-            nodes.iter().any(|(other, row)| *other != id && row.operational != OperationalState::InService);
+        let is_other_out = nodes
+            .iter()
+            .any(|(other, row)| *other != id && row.operational != OperationalState::InService);
         let operational = match which % 3 {
             0 => OperationalState::InService,
             1 => OperationalState::Decommissioning,
@@ -696,10 +752,15 @@ impl World {
     }
 
     fn set(&mut self, id: DatanodeId, operational: OperationalState, until_ms: Option<u64>) {
-        let maintenance_until_ms = until_ms.filter(|_| operational == OperationalState::EnteringMaintenance);
+        let maintenance_until_ms =
+            until_ms.filter(|_| operational == OperationalState::EnteringMaintenance);
         let others_in_service = None;
-        let command =
-            command::SetDatanode { datanode: id, operational, maintenance_until_ms, others_in_service };
+        let command = command::SetDatanode {
+            datanode: id,
+            operational,
+            maintenance_until_ms,
+            others_in_service,
+        };
         self.apply(Command::SetDatanode(command));
     }
 
@@ -713,7 +774,10 @@ impl World {
         machine.term = 0;
         machine.answers.clear();
         machine.replicas.retain(|_, stored| {
-            !matches!(stored.condition, ReplicaCondition::Copying { .. } | ReplicaCondition::CopyFailed)
+            !matches!(
+                stored.condition,
+                ReplicaCondition::Copying { .. } | ReplicaCondition::CopyFailed
+            )
         });
         // An unclean restart seals all replicas.
         machine.replicas.values_mut().for_each(|stored| stored.is_sealed = true);
@@ -733,7 +797,8 @@ impl World {
                 self.copy(node(number));
             }
             self.tick();
-            // Shorter than the silence that SCM tolerates. All steps together exceed the delay before repairs.
+            // Shorter than the silence that SCM tolerates. All steps together exceed the delay
+            // before repairs.
             self.now_ns += 4 * SECOND_NS;
         }
         for (id, row) in self.rows() {
@@ -741,22 +806,29 @@ impl World {
                 ContainerState::Deleted => assert!(row.replicas.is_empty()),
                 ContainerState::Closed => {
                     let states: Vec<_> = row.replicas.iter().map(|replica| replica.state).collect();
-                    // If no replica was ever whole, or all whole ones were lost, there is nothing to copy from.
+                    // If no replica was ever whole, or all whole ones were lost, there is nothing
+                    // to copy from.
                     if self.holders(id) > 0 {
                         assert_eq!(states, [ReplicaState::Valid; 3], "container {id} {row:?}");
                         assert_eq!(self.holders(id), 3, "container {id} {row:?}");
                     }
                 }
                 state => {
-                    let has_blocks = self.acknowledged.get(&id).is_some_and(|blocks| !blocks.is_empty());
+                    let has_blocks =
+                        self.acknowledged.get(&id).is_some_and(|blocks| !blocks.is_empty());
                     assert!(!has_blocks, "container {id} is still {state:?}: {row:?}");
                 }
             }
             for (machine, stored) in &self.machines {
                 let extra = stored.replicas.keys().filter(|life| {
-                    life.0 == id && !row.replicas.iter().any(|replica| replica.life() == (*machine, life.1))
+                    life.0 == id
+                        && !row.replicas.iter().any(|replica| replica.life() == (*machine, life.1))
                 });
-                assert_eq!(extra.count(), 0, "{machine} keeps what is none of container {id}'s: {row:?}");
+                assert_eq!(
+                    extra.count(),
+                    0,
+                    "{machine} keeps what is none of container {id}'s: {row:?}"
+                );
             }
         }
     }
@@ -806,7 +878,8 @@ proptest! {
     }
 }
 
-/// The other two replicas rot after their read-back, while the damaged one is already being replaced.
+/// The other two replicas rot after their read-back, while the damaged one is already being
+/// replaced.
 #[test]
 fn a_failed_copy_leaves_the_replica_that_it_was_to_replace() {
     let mut world = World::new();
@@ -817,7 +890,11 @@ fn a_failed_copy_leaves_the_replica_that_it_was_to_replace() {
     world.rot(members[0], 2, true).is_damaged = true;
     let is_copying = (0..20).any(|_| {
         world.round();
-        world.row(ContainerId(1)).replicas.iter().any(|replica| replica.state == ReplicaState::Copying)
+        world
+            .row(ContainerId(1))
+            .replicas
+            .iter()
+            .any(|replica| replica.state == ReplicaState::Copying)
     });
     assert!(is_copying);
 
@@ -825,11 +902,15 @@ fn a_failed_copy_leaves_the_replica_that_it_was_to_replace() {
     world.rot(members[2], 3, true);
     (0..40).for_each(|_| world.round());
     world.check("the copy");
-    assert!(world.row(ContainerId(1)).is_valid((members[0], Generation(1))), "clients can read block 3");
+    assert!(
+        world.row(ContainerId(1)).is_valid((members[0], Generation(1))),
+        "clients can read block 3"
+    );
 }
 
-/// A copy was to replace an INVALID replica, but the order for it never arrived and the container was retired. The
-/// INVALID replica must go too. (Datanode 3 is taken out, a block written and deleted, the container closed.)
+/// A copy was to replace an INVALID replica, but the order for it never arrived and the container
+/// was retired. The INVALID replica must go too. (Datanode 3 is taken out, a block written and
+/// deleted, the container closed.)
 #[test]
 fn what_a_copy_was_to_replace_goes_though_the_copy_never_began() {
     let steps = [
@@ -853,7 +934,8 @@ fn what_a_copy_was_to_replace_goes_though_the_copy_never_began() {
 mod slow {
     use super::*;
 
-    /// Checks that the model notices planted bugs. If it missed these, its silence would prove nothing.
+    /// Checks that the model notices planted bugs. If it missed these, its silence would prove
+    /// nothing.
     #[cfg(debug_assertions)]
     #[test]
     fn planted_bugs_are_caught() {

@@ -1,10 +1,13 @@
-//! Handles operators' calls: shows containers, datanodes and their health, and changes their states.
+//! Handles operators' calls: shows containers, datanodes and their health, and changes their
+//! states.
 //!
 //! Invariants:
 //! * A request that would take redundancy away is refused with what would be lost, unless forced.
 //! * Forgetting a datanode never removes a container's last VALID replica, forced or not.
-//! * A datanode that sends heartbeats is not forgotten, forced or not: it would register again at once, in service.
-//! * A request granted because of the number of other datanodes in service is not applied once fewer are.
+//! * A datanode that sends heartbeats is not forgotten, forced or not: it would register again at
+//!   once, in service.
+//! * A request granted because of the number of other datanodes in service is not applied once
+//!   fewer are.
 //!
 //! Not here: the repairs that follow (`replication`).
 
@@ -16,9 +19,9 @@ use consensus::{Priority, ReadView, Rows, StoreError};
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{
-    CloseContainer, ContainerDetails, CopyInfo, DatanodeInfo, DatanodeWish, GetContainers, ListContainers,
-    LivenessInfo, OperationalInfo, PAGE_MAX, PipelineInfo, RaiseReplication, Raised, RepairInfo, ReplicaInfo,
-    ScmOverview, SetDatanode,
+    CloseContainer, ContainerDetails, CopyInfo, DatanodeInfo, DatanodeWish, GetContainers,
+    ListContainers, LivenessInfo, OperationalInfo, PAGE_MAX, PipelineInfo, RaiseReplication,
+    Raised, RepairInfo, ReplicaInfo, ScmOverview, SetDatanode,
 };
 use wire::scm::{ContainerState, ReplicaCondition};
 use wire::status::{Failure, Status};
@@ -31,8 +34,8 @@ use crate::placement::{awaited, replicas_wanted};
 use crate::prepare::Scene;
 use crate::replication::{Findings, Standing};
 use crate::schema::{
-    CONTAINER, ContainerRow, DELETION, LEASE, OperationalState, PIPELINE, PipelineRow, ReplicaState,
-    active_containers, container, load, parse_number, scan, tended_containers,
+    CONTAINER, ContainerRow, DELETION, LEASE, OperationalState, PIPELINE, PipelineRow,
+    ReplicaState, active_containers, container, load, parse_number, scan, tended_containers,
 };
 use crate::server::Scm;
 use crate::state::{Reply, replicas_min};
@@ -42,36 +45,50 @@ use crate::status::count;
 const NAMED_MAX: usize = 5;
 /// Maximum number of containers in a command. Each is a few rows.
 const COMMAND_CONTAINERS_MAX: usize = 100;
-/// Maximum number of attempts to check and propose a request while requests for other datanodes interfere.
+/// Maximum number of attempts to check and propose a request while requests for other datanodes
+/// interfere.
 const WISH_ATTEMPTS: usize = 8;
-/// How long to wait until a datanode that is to be forgotten is silent: it may have just been switched off. More than
-/// the default of `write_silence_ms`, less than callers wait for an answer.
+/// How long to wait until a datanode that is to be forgotten is silent: it may have just been
+/// switched off. More than the default of `write_silence_ms`, less than callers wait for an answer.
 const LISTEN_MS: u64 = 6000;
 /// How often its silence is checked meanwhile.
 const LISTEN_STEP_MS: u64 = 200;
-/// How often to look again for other replicas before containers are called lost, and the pause before each look.
+/// How often to look again for other replicas before containers are called lost, and the pause
+/// before each look.
 const HEARING_LOOKS: u32 = 6;
 const HEARING_PAUSE: Duration = Duration::from_secs(1);
 
 impl Scm {
-    pub(crate) async fn list_datanodes(&self, leader: &Leader) -> Result<Vec<DatanodeInfo>, Failure> {
+    pub(crate) async fn list_datanodes(
+        &self,
+        leader: &Leader,
+    ) -> Result<Vec<DatanodeInfo>, Failure> {
         let view = self.read().await?;
         let findings = self.look_at_all(leader, &view).await?;
         self.decide(leader, &view, |scene| Ok(scene.datanode_infos(&findings)))
     }
 
-    pub(crate) async fn set_datanode(&self, leader: &Leader, request: SetDatanode) -> Result<(), Failure> {
+    pub(crate) async fn set_datanode(
+        &self,
+        leader: &Leader,
+        request: SetDatanode,
+    ) -> Result<(), Failure> {
         let id = request.datanode;
         let now_ms = self.clock().now_ms();
         let (operational, maintenance_until_ms) = match request.wish {
             DatanodeWish::Decommission => (OperationalState::Decommissioning, None),
             DatanodeWish::Maintenance { until_ms: Some(until_ms) } if until_ms <= now_ms => {
-                return Err(Failure::new(Status::Invalid, "the maintenance would end before it begins"));
+                return Err(Failure::new(
+                    Status::Invalid,
+                    "the maintenance would end before it begins",
+                ));
             }
             DatanodeWish::Maintenance { until_ms } if request.force => {
                 (OperationalState::Maintenance, until_ms)
             }
-            DatanodeWish::Maintenance { until_ms } => (OperationalState::EnteringMaintenance, until_ms),
+            DatanodeWish::Maintenance { until_ms } => {
+                (OperationalState::EnteringMaintenance, until_ms)
+            }
             DatanodeWish::Recommission => (OperationalState::InService, None),
             DatanodeWish::Forget => {
                 self.check_wish(leader, &request).await?;
@@ -83,8 +100,10 @@ impl Scm {
         };
         {
             let _no_step_meanwhile = leader.wishing.lock().await;
-            let proposed = self.propose_wish(leader, &request, operational, maintenance_until_ms).await;
-            // A pass under way has counted by the old state. So start anew, even if the proposal's outcome is unknown.
+            let proposed =
+                self.propose_wish(leader, &request, operational, maintenance_until_ms).await;
+            // A pass under way has counted by the old state. So start anew, even if the proposal's
+            // outcome is unknown.
             leader.begin_pass_anew();
             proposed?;
         }
@@ -92,7 +111,8 @@ impl Scm {
         self.attend(leader, None).await
     }
 
-    /// Refuses a request that would take redundancy away, unless forced. Returns the number of others in service.
+    /// Refuses a request that would take redundancy away, unless forced. Returns the number of
+    /// others in service.
     async fn check_wish(&self, leader: &Leader, request: &SetDatanode) -> Result<u64, Failure> {
         let id = request.datanode;
         let view = self.read().await?;
@@ -102,15 +122,19 @@ impl Scm {
         if !is_known {
             return Err(Failure::new(Status::NotFound, format!("datanode {id} is not known")));
         }
-        let refusal =
-            if request.force { None } else { self.refusal(leader, &view, id, request.wish).await? };
+        let refusal = if request.force {
+            None
+        } else {
+            self.refusal(leader, &view, id, request.wish).await?
+        };
         match refusal {
             Some(refusal) => Err(Failure::new(Status::Invalid, refusal)),
             None => Ok(others),
         }
     }
 
-    /// Checks and proposes a request. Repeats this if other datanodes were taken out of service in between.
+    /// Checks and proposes a request. Repeats this if other datanodes were taken out of service in
+    /// between.
     async fn propose_wish(
         &self,
         leader: &Leader,
@@ -138,7 +162,8 @@ impl Scm {
         ))
     }
 
-    /// Waits until a datanode has been silent as long as a switched-off one. Fails if it sends a heartbeat.
+    /// Waits until a datanode has been silent as long as a switched-off one. Fails if it sends a
+    /// heartbeat.
     async fn listen_for(&self, leader: &Leader, id: DatanodeId) -> Result<(), Failure> {
         let mut silence_before_ms = 0;
         for _ in 0..LISTEN_MS / LISTEN_STEP_MS {
@@ -154,7 +179,8 @@ impl Scm {
             tokio::time::sleep(Duration::from_millis(LISTEN_STEP_MS)).await;
         }
         let message = format!(
-            "datanode {id} still speaks and would register again at once: switch it off first, then forget it"
+            "datanode {id} still speaks and would register again at once: switch it off first, \
+             then forget it"
         );
         Err(Failure::new(Status::Invalid, message))
     }
@@ -172,10 +198,12 @@ impl Scm {
         .map_err(|error| store_failure(&error))?;
         drop(view);
         for part in containers.chunks(COMMAND_CONTAINERS_MAX) {
-            let command = command::ForgetDatanode { datanode: id, containers: part.to_vec(), is_last: false };
+            let command =
+                command::ForgetDatanode { datanode: id, containers: part.to_vec(), is_last: false };
             self.propose_checked(Command::ForgetDatanode(command)).await?;
         }
-        let command = command::ForgetDatanode { datanode: id, containers: Vec::new(), is_last: true };
+        let command =
+            command::ForgetDatanode { datanode: id, containers: Vec::new(), is_last: true };
         self.propose_checked(Command::ForgetDatanode(command)).await?;
         // A heartbeat may have arrived in between.
         leader.fleet.lock().remove(id);
@@ -193,7 +221,8 @@ impl Scm {
         let max = request.max.clamp(1, PAGE_MAX) as usize;
         let mut found = Vec::new();
         self.look_at_each(leader, &view, request.after, |scene, id, row| {
-            let is_there = |datanode| row.replicas.iter().any(|replica| replica.datanode == datanode);
+            let is_there =
+                |datanode| row.replicas.iter().any(|replica| replica.datanode == datanode);
             let fits = request.state.is_none_or(|state| row.state == state)
                 && request.datanode.is_none_or(is_there)
                 && request.health.is_none_or(|health| scene.health(id, row).contains(&health));
@@ -212,7 +241,10 @@ impl Scm {
         request: GetContainers,
     ) -> Result<Vec<ContainerDetails>, Failure> {
         if request.containers.len() > PAGE_MAX as usize {
-            return Err(Failure::new(Status::Invalid, format!("at most {PAGE_MAX} containers at once")));
+            return Err(Failure::new(
+                Status::Invalid,
+                format!("at most {PAGE_MAX} containers at once"),
+            ));
         }
         let view = self.read().await?;
         self.decide(leader, &view, |scene| {
@@ -239,7 +271,10 @@ impl Scm {
         self.propose_checked(close).await
     }
 
-    pub(crate) async fn raise_replication(&self, request: RaiseReplication) -> Result<Raised, Failure> {
+    pub(crate) async fn raise_replication(
+        &self,
+        request: RaiseReplication,
+    ) -> Result<Raised, Failure> {
         let view = self.read().await?;
         let max = request.max.clamp(1, PAGE_MAX) as usize;
         let mut containers = Vec::new();
@@ -259,8 +294,10 @@ impl Scm {
         .map_err(|error| store_failure(&error))?;
         drop(view);
         for part in containers.chunks(COMMAND_CONTAINERS_MAX) {
-            let command =
-                command::RaiseContainers { containers: part.to_vec(), now_ms: self.clock().now_ms() };
+            let command = command::RaiseContainers {
+                containers: part.to_vec(),
+                now_ms: self.clock().now_ms(),
+            };
             self.propose_checked(Command::RaiseContainers(command)).await?;
         }
         Ok(Raised { containers: containers.len() as u64, next })
@@ -292,7 +329,8 @@ impl Scm {
         let view = self.read().await?;
         let both = [Replication::One, Replication::Three];
         let (live, without_room) = self.decide(leader, &view, |scene| {
-            let without_room = both.into_iter().filter(|replication| scene.lacks_room(*replication));
+            let without_room =
+                both.into_iter().filter(|replication| scene.lacks_room(*replication));
             Ok((scene.candidates().len(), without_room.collect()))
         })?;
         let counted = |table| count(&*view, table).map_err(|error| store_failure(&error));
@@ -325,7 +363,8 @@ impl Scm {
         Ok(overview)
     }
 
-    /// Makes a full pass now, because operators want the present state and not that of the last pass.
+    /// Makes a full pass now, because operators want the present state and not that of the last
+    /// pass.
     async fn look_at_all(&self, leader: &Leader, view: &ReadView) -> Result<Findings, Failure> {
         let mut findings = Findings::default();
         self.look_at_each(leader, view, ContainerId(0), |scene, id, row| {
@@ -355,7 +394,10 @@ impl Scm {
         let mut short = Vec::new();
         self.look_at_each(leader, view, ContainerId(0), |_, container, row| {
             let wanted = replicas_wanted(row.replication).min(at_most);
-            if !row.is_retired() && others < wanted && row.valid().any(|replica| replica.datanode == id) {
+            if !row.is_retired()
+                && others < wanted
+                && row.valid().any(|replica| replica.datanode == id)
+            {
                 short.push(container);
             }
             ControlFlow::Continue(())
@@ -363,7 +405,8 @@ impl Scm {
         .await?;
         Ok((!short.is_empty()).then(|| {
             format!(
-                "{} would stay below their redundancy: {others} other datanodes are in service. Add datanodes, or force it",
+                "{} would stay below their redundancy: {others} other datanodes are in service. \
+                 Add datanodes, or force it",
                 named(&short)
             )
         }))
@@ -381,7 +424,8 @@ impl Scm {
         })?;
         if !is_gone {
             return Ok(Some(format!(
-                "datanode {id} is neither dead nor decommissioned: decommission it first, or stop it and wait"
+                "datanode {id} is neither dead nor decommissioned: decommission it first, or \
+                 stop it and wait"
             )));
         }
         // A new leader has not received the reports of all replicas yet.
@@ -395,8 +439,8 @@ impl Scm {
         }
         Ok((!lost.is_empty()).then(|| {
             format!(
-                "{} have no other replica that can be read in full: keys would be lost. To forget the datanode \
-                 anyway, force it",
+                "{} have no other replica that can be read in full: keys would be lost. To \
+                 forget the datanode anyway, force it",
                 named(&lost)
             )
         }))
@@ -419,7 +463,9 @@ impl Scm {
                         Standing::Healthy | Standing::Present
                     )
             });
-            if (is_here && !has_other && !row.is_retired()) || scene.may_have_last_copy(container, row, id) {
+            if (is_here && !has_other && !row.is_retired())
+                || scene.may_have_last_copy(container, row, id)
+            {
                 lost.push(container);
             }
             ControlFlow::Continue(())
@@ -439,7 +485,8 @@ impl Scm {
 impl<R: Rows> Scene<'_, R> {
     fn datanode_infos(&self, findings: &Findings) -> Vec<DatanodeInfo> {
         let infos = self.nodes.iter().map(|(id, row)| {
-            let (containers, containers_needing_it) = findings.by_node.get(id).copied().unwrap_or_default();
+            let (containers, containers_needing_it) =
+                findings.by_node.get(id).copied().unwrap_or_default();
             let node = self.fleet.node(*id);
             DatanodeInfo {
                 datanode: DatanodeAddress { id: *id, address: row.address.clone() },
@@ -471,11 +518,15 @@ impl<R: Rows> Scene<'_, R> {
         let replicas = row.replicas.iter().map(|replica| {
             let report = self.fleet.report(replica.datanode, id, replica.generation);
             let is_damaged = report.is_some_and(|report| report.is_unhealthy);
-            let is_gone =
-                replica.state == ReplicaState::Valid && self.standing(id, row, replica) == Standing::Gone;
+            let is_gone = replica.state == ReplicaState::Valid
+                && self.standing(id, row, replica) == Standing::Gone;
             ReplicaInfo {
                 datanode: replica.datanode,
-                node: self.nodes.get(&replica.datanode).map(|node| node.node.clone()).unwrap_or_default(),
+                node: self
+                    .nodes
+                    .get(&replica.datanode)
+                    .map(|node| node.node.clone())
+                    .unwrap_or_default(),
                 disk: report.map(|report| report.disk.clone()).unwrap_or_default(),
                 generation: replica.generation,
                 state: match replica.state {
@@ -509,10 +560,14 @@ impl<R: Rows> Scene<'_, R> {
         let mut copies = Vec::new();
         for id in tended_containers(self.rows)? {
             let Some(row) = container(self.rows, id)? else { continue };
-            for replica in row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying) {
+            for replica in
+                row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying)
+            {
                 let Some((source, generation)) = replica.source else { continue };
-                let total_bytes =
-                    self.fleet.report(source, id, generation).map_or(0, |report| report.written_bytes);
+                let total_bytes = self
+                    .fleet
+                    .report(source, id, generation)
+                    .map_or(0, |report| report.written_bytes);
                 let report = self.fleet.report(replica.datanode, id, replica.generation);
                 let received_bytes = match report.map(|report| report.condition) {
                     Some(ReplicaCondition::Copying { received_bytes }) => received_bytes,
@@ -520,14 +575,21 @@ impl<R: Rows> Scene<'_, R> {
                     _ => 0,
                 };
                 let target = replica.datanode;
-                copies.push(CopyInfo { container: id, source, target, received_bytes, total_bytes });
+                copies.push(CopyInfo {
+                    container: id,
+                    source,
+                    target,
+                    received_bytes,
+                    total_bytes,
+                });
             }
         }
         Ok(copies)
     }
 
     fn in_service_besides(&self, id: DatanodeId) -> impl Iterator<Item = DatanodeId> {
-        let in_service = self.nodes.iter().filter(|(_, row)| row.operational == OperationalState::InService);
+        let in_service =
+            self.nodes.iter().filter(|(_, row)| row.operational == OperationalState::InService);
         in_service.map(|(other, _)| *other).filter(move |other| *other != id)
     }
 
@@ -538,15 +600,17 @@ impl<R: Rows> Scene<'_, R> {
 
     /// Counts the others in service that are not known to be dead.
     fn alive_besides(&self, id: DatanodeId) -> usize {
-        let is_alive =
-            |other: &DatanodeId| self.fleet.liveness(self.config, *other, self.now_ns) != Liveness::Dead;
+        let is_alive = |other: &DatanodeId| {
+            self.fleet.liveness(self.config, *other, self.now_ns) != Liveness::Dead
+        };
         self.in_service_besides(id).filter(is_alive).count()
     }
 }
 
 /// Formats containers as `3 containers (1, 2, 7)`.
 fn named(containers: &[ContainerId]) -> String {
-    let mut ids: Vec<String> = containers.iter().take(NAMED_MAX).map(ContainerId::to_string).collect();
+    let mut ids: Vec<String> =
+        containers.iter().take(NAMED_MAX).map(ContainerId::to_string).collect();
     if containers.len() > NAMED_MAX {
         ids.push("...".to_owned());
     }
@@ -574,7 +638,12 @@ fn pipelines(rows: &impl Rows) -> Result<Vec<PipelineInfo>, StoreError> {
     let mut found = Vec::new();
     for (id, containers) in containers {
         if let Some(row) = load::<PipelineRow>(rows, PIPELINE, &id.to_be_bytes())? {
-            found.push(PipelineInfo { id, replication: row.replication, members: row.members, containers });
+            found.push(PipelineInfo {
+                id,
+                replication: row.replication,
+                members: row.members,
+                containers,
+            });
         }
     }
     Ok(found)

@@ -1,15 +1,18 @@
 //! Orders to datanodes: seal, delete blocks, copy, read back, drop.
 //!
-//! Every order follows from logged rows that no later command takes back. A CLOSING container never opens again, a
-//! deletion transaction stays, a DELETING replica never changes its state, a generation is never given twice. So orders
-//! of a leader that has lost its quorum and reads old rows do no harm. Datanodes still refuse them once they know a
-//! later term. An order is repeated until a report shows its effect.
+//! Every order follows from logged rows that no later command takes back. A CLOSING container never
+//! opens again, a deletion transaction stays, a DELETING replica never changes its state, a
+//! generation is never given twice. So orders of a leader that has lost its quorum and reads old
+//! rows do no harm. Datanodes still refuse them once they know a later term. An order is repeated
+//! until a report shows its effect.
 //!
 //! Invariants:
-//! * A replica is dropped only if it is logged as DELETING, or if the rows prove that it does not belong to its
-//!   container: the container is known, the generation was given, and the replica is not listed. If such a replica can be
-//!   read and its container is in use, it is listed as INVALID instead.
-//! * A drop removes everything up to its generation, so none is ordered that would remove a replica that is kept.
+//! * A replica is dropped only if it is logged as DELETING, or if the rows prove that it does not
+//!   belong to its container: the container is known, the generation was given, and the replica is
+//!   not listed. If such a replica can be read and its container is in use, it is listed as INVALID
+//!   instead.
+//! * A drop removes everything up to its generation, so none is ordered that would remove a replica
+//!   that is kept.
 //!
 //! Not here: deciding what becomes of replicas (`replication`).
 
@@ -19,14 +22,17 @@ use consensus::{Rows, StoreError};
 use wire::block::{BlockClaim, BlockOperation, BlockToken, TokenKey};
 use wire::ids::{ContainerId, DatanodeId, LocalId, SessionId};
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, LEASE_IDS};
-use wire::scm::{ContainerState, DatanodeAction, DatanodeCommand, GENERATION_UNKNOWN, ReplicaCondition};
+use wire::scm::{
+    ContainerState, DatanodeAction, DatanodeCommand, GENERATION_UNKNOWN, ReplicaCondition,
+};
 
 use crate::command::{Command, KeepReplica};
 use crate::fleet::{Fleet, Life, OrderKind};
 use crate::prepare::Scene;
 use crate::schema::{
-    ContainerRow, DELETION, DeletionRow, META, ReplicaRow, ReplicaState, active_containers, container,
-    containers_with_deletions, deletion_key, load, meta, parse_deletion_key, scan, tended_containers,
+    ContainerRow, DELETION, DeletionRow, META, ReplicaRow, ReplicaState, active_containers,
+    container, containers_with_deletions, deletion_key, load, meta, parse_deletion_key, scan,
+    tended_containers,
 };
 use crate::state::address;
 
@@ -59,8 +65,13 @@ pub(crate) struct Voice<'a> {
 }
 
 impl<R: Rows> Scene<'_, R> {
-    /// Returns the orders for a datanode at this time. The caller records them with [`note_orders`].
-    pub(crate) fn orders(&self, datanode: DatanodeId, voice: &Voice<'_>) -> Result<Orders, StoreError> {
+    /// Returns the orders for a datanode at this time. The caller records them with
+    /// [`note_orders`].
+    pub(crate) fn orders(
+        &self,
+        datanode: DatanodeId,
+        voice: &Voice<'_>,
+    ) -> Result<Orders, StoreError> {
         let mut orders = Orders::default();
         if self.fleet.node(datanode).is_none() {
             return Ok(orders);
@@ -88,19 +99,26 @@ impl<R: Rows> Scene<'_, R> {
         orders: &mut Orders,
     ) -> Result<(), StoreError> {
         for id in active_containers(self.rows)? {
-            let Some(row) = container(self.rows, id)?.filter(|row| row.state == ContainerState::Closing)
+            let Some(row) =
+                container(self.rows, id)?.filter(|row| row.state == ContainerState::Closing)
             else {
                 continue;
             };
-            let Some(replica) = row.replicas.iter().find(|replica| replica.datanode == datanode) else {
+            let Some(replica) = row.replicas.iter().find(|replica| replica.datanode == datanode)
+            else {
                 continue;
             };
             let report = self.fleet.report(datanode, id, replica.generation);
             let needs_it = report.is_none_or(|report| {
                 !report.is_sealed
-                    && matches!(report.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified)
+                    && matches!(
+                        report.condition,
+                        ReplicaCondition::Whole | ReplicaCondition::CopyVerified
+                    )
             });
-            if needs_it && self.may_order(datanode, (id, replica.generation), OrderKind::Close, orders) {
+            if needs_it
+                && self.may_order(datanode, (id, replica.generation), OrderKind::Close, orders)
+            {
                 orders.push(id, replica, voice.term, DatanodeAction::Close);
             }
         }
@@ -117,7 +135,8 @@ impl<R: Rows> Scene<'_, R> {
         let mut copies = None;
         for id in &tended {
             let Some(row) = container(self.rows, *id)? else { continue };
-            let Some(replica) = row.replicas.iter().find(|replica| replica.datanode == datanode) else {
+            let Some(replica) = row.replicas.iter().find(|replica| replica.datanode == datanode)
+            else {
                 continue;
             };
             let life = (*id, replica.generation);
@@ -129,11 +148,12 @@ impl<R: Rows> Scene<'_, R> {
                         orders.push(*id, replica, voice.term, DatanodeAction::DeleteReplica);
                     }
                 }
-                // Repeated even while the copy is under way. The datanode may have forgotten the order, and its share
-                // of the bandwidth changes as other copies begin and end.
+                // Repeated even while the copy is under way. The datanode may have forgotten the
+                // order, and its share of the bandwidth changes as other copies begin and end.
                 ReplicaState::Copying => {
-                    let is_over = report
-                        .is_some_and(|report| !matches!(report.condition, ReplicaCondition::Copying { .. }));
+                    let is_over = report.is_some_and(|report| {
+                        !matches!(report.condition, ReplicaCondition::Copying { .. })
+                    });
                     if is_over || !self.may_order(datanode, life, OrderKind::Copy, orders) {
                         continue;
                     }
@@ -155,7 +175,11 @@ impl<R: Rows> Scene<'_, R> {
         let mut count = 0;
         for id in tended {
             let Some(row) = container(self.rows, *id)? else { continue };
-            count += row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying).count();
+            count += row
+                .replicas
+                .iter()
+                .filter(|replica| replica.state == ReplicaState::Copying)
+                .count();
         }
         Ok(count as u64)
     }
@@ -198,21 +222,35 @@ impl<R: Rows> Scene<'_, R> {
     fn read_back_orders(&self, datanode: DatanodeId, voice: &Voice<'_>, orders: &mut Orders) {
         for (page, ticket, generation) in self.fleet.read_backs.pages_for(datanode) {
             let container = page.container;
-            if self.may_order(datanode, (container, generation), OrderKind::ReadBack(ticket), orders) {
+            if self.may_order(
+                datanode,
+                (container, generation),
+                OrderKind::ReadBack(ticket),
+                orders,
+            ) {
                 let action = DatanodeAction::ReadBack { ticket, blocks: page.clone() };
-                orders.commands.push(DatanodeCommand { container, generation, term: voice.term, action });
+                orders.commands.push(DatanodeCommand {
+                    container,
+                    generation,
+                    term: voice.term,
+                    action,
+                });
             }
         }
     }
 
-    /// Returns the commands that list readable replicas without a row, such as those of a forgotten node that is back.
+    /// Returns the commands that list readable replicas without a row, such as those of a forgotten
+    /// node that is back.
     pub(crate) fn keep_unlisted(&self) -> Result<Vec<Command>, StoreError> {
         let mut commands = Vec::new();
         for datanode in self.nodes.keys().copied() {
             let Some(node) = self.fleet.node(datanode) else { continue };
             for (id, generation) in node.suspects().take(HEARTBEAT_SUSPECTS_MAX) {
                 let Some(row) = container(self.rows, id)? else { continue };
-                if self.fleet.stored(datanode, id).is_some_and(|report| report.generation == generation)
+                if self
+                    .fleet
+                    .stored(datanode, id)
+                    .is_some_and(|report| report.generation == generation)
                     && !row.is_retired()
                     && generation <= row.last_generation()
                     && row.replicas.iter().all(|replica| replica.datanode != datanode)
@@ -240,7 +278,8 @@ impl<R: Rows> Scene<'_, R> {
         for life in suspects {
             let (id, generation) = life;
             let Some(row) = container(self.rows, id)? else {
-                // A later leader may have opened a container that this view does not know. So nothing is ordered.
+                // A later leader may have opened a container that this view does not know. So
+                // nothing is ordered.
                 if id.0 > last {
                     orders.unheard_of.push(life);
                 }
@@ -254,18 +293,22 @@ impl<R: Rows> Scene<'_, R> {
                 continue;
             }
             if row.kept_on(datanode).is_some() {
-                // This is what a copy is to replace, or the report of a failed copy. It goes with the listed replica.
+                // This is what a copy is to replace, or the report of a failed copy. It goes with
+                // the listed replica.
                 orders.cleared.push(life);
                 continue;
             }
             if generation == GENERATION_UNKNOWN && row.state != ContainerState::Deleted {
-                // This file cannot be read now. It may be the last replica, and readable after the next start.
+                // This file cannot be read now. It may be the last replica, and readable after the
+                // next start.
                 orders.cleared.push(life);
                 continue;
             }
             let report = self.fleet.report(datanode, id, generation);
-            let is_readable =
-                self.fleet.stored(datanode, id).is_some_and(|stored| stored.generation <= generation);
+            let is_readable = self
+                .fleet
+                .stored(datanode, id)
+                .is_some_and(|stored| stored.generation <= generation);
             match report.map(|report| report.condition) {
                 None | Some(ReplicaCondition::Dropped) => orders.stale.push(life),
                 // It stays a suspect, so that `keep_unlisted` finds it.
@@ -285,7 +328,8 @@ impl<R: Rows> Scene<'_, R> {
         Ok(())
     }
 
-    /// Returns the transactions of a container that the datanode has not done, unless they were sent just now.
+    /// Returns the transactions of a container that the datanode has not done, unless they were
+    /// sent just now.
     fn deletion_orders(
         &self,
         datanode: DatanodeId,
@@ -295,19 +339,23 @@ impl<R: Rows> Scene<'_, R> {
     ) -> Result<Vec<DatanodeCommand>, StoreError> {
         let mut orders = Vec::new();
         let Some(row) = container(self.rows, id)? else { return Ok(orders) };
-        // A replica that does not belong to the container is not the right one to delete from. An INVALID one is
-        // dropped as a whole.
+        // A replica that does not belong to the container is not the right one to delete from. An
+        // INVALID one is dropped as a whole.
         let Some(replica) = row.valid().find(|replica| replica.datanode == datanode) else {
             return Ok(orders);
         };
-        let Some(report) = self.fleet.report(datanode, id, replica.generation) else { return Ok(orders) };
+        let Some(report) = self.fleet.report(datanode, id, replica.generation) else {
+            return Ok(orders);
+        };
         if !matches!(report.condition, ReplicaCondition::Whole | ReplicaCondition::CopyVerified) {
             return Ok(orders);
         }
-        // In order and without gaps, because the datanode records only the last one. So nothing more is sent until what
-        // was sent is done, or its answer counts as lost.
+        // In order and without gaps, because the datanode records only the last one. So nothing
+        // more is sent until what was sent is done, or its answer counts as lost.
         let sent = self.fleet.node(datanode).and_then(|node| node.deletion_sent.get(&id));
-        if sent.is_some_and(|(through, at)| *through > report.deletion_done && !self.is_overdue(*at)) {
+        if sent
+            .is_some_and(|(through, at)| *through > report.deletion_done && !self.is_overdue(*at))
+        {
             return Ok(orders);
         }
         let from = deletion_key(id, report.deletion_done + 1);
@@ -324,14 +372,25 @@ impl<R: Rows> Scene<'_, R> {
                     purged: row.purged_deletion,
                 },
             });
-            Ok(if orders.len() < budget { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+            Ok(if orders.len() < budget {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            })
         })?;
         Ok(orders)
     }
 
-    fn may_order(&self, datanode: DatanodeId, life: Life, kind: OrderKind, orders: &Orders) -> bool {
+    fn may_order(
+        &self,
+        datanode: DatanodeId,
+        life: Life,
+        kind: OrderKind,
+        orders: &Orders,
+    ) -> bool {
         let sent = self.fleet.node(datanode).and_then(|node| node.ordered_ns(life, kind));
-        orders.commands.len() < HEARTBEAT_ORDERS_MAX && sent.is_none_or(|sent| self.is_overdue(sent))
+        orders.commands.len() < HEARTBEAT_ORDERS_MAX
+            && sent.is_none_or(|sent| self.is_overdue(sent))
     }
 
     fn is_overdue(&self, sent_ns: u64) -> bool {
@@ -340,8 +399,19 @@ impl<R: Rows> Scene<'_, R> {
 }
 
 impl Orders {
-    fn push(&mut self, container: ContainerId, replica: &ReplicaRow, term: u64, action: DatanodeAction) {
-        self.commands.push(DatanodeCommand { container, generation: replica.generation, term, action });
+    fn push(
+        &mut self,
+        container: ContainerId,
+        replica: &ReplicaRow,
+        term: u64,
+        action: DatanodeAction,
+    ) {
+        self.commands.push(DatanodeCommand {
+            container,
+            generation: replica.generation,
+            term,
+            action,
+        });
     }
 }
 

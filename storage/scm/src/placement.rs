@@ -1,7 +1,7 @@
 //! Chooses which datanodes hold a new container or a copy.
 //!
-//! Members are in distinct racks if there are enough racks. We choose at random among the emptier half of the
-//! datanodes. If we chose the emptiest ones, all allocators would choose the same.
+//! Members are in distinct racks if there are enough racks. We choose at random among the emptier
+//! half of the datanodes. If we chose the emptiest ones, all allocators would choose the same.
 //!
 //! Invariants:
 //! * No datanode is chosen twice.
@@ -53,15 +53,18 @@ pub(crate) fn choose(
     mut taken: BTreeSet<String>,
     seed: u64,
 ) -> Vec<DatanodeId> {
-    candidates.sort_by_key(|candidate| (std::cmp::Reverse(candidate.available_bytes), candidate.id));
+    candidates
+        .sort_by_key(|candidate| (std::cmp::Reverse(candidate.available_bytes), candidate.id));
     let mut random = SplitMix(seed);
     let mut members = Vec::with_capacity(wanted);
     while members.len() < wanted && !candidates.is_empty() {
         let is_new_rack = |candidate: &Candidate| !taken.contains(&candidate.rack);
         let has_new_rack = candidates.iter().any(is_new_rack);
-        let eligible: Vec<usize> =
-            (0..candidates.len()).filter(|at| !has_new_rack || is_new_rack(&candidates[*at])).collect();
-        // The emptier half, but as many as are still wanted. Otherwise the last choices would not be random.
+        let eligible: Vec<usize> = (0..candidates.len())
+            .filter(|at| !has_new_rack || is_new_rack(&candidates[*at]))
+            .collect();
+        // The emptier half, but as many as are still wanted. Otherwise the last choices would not
+        // be random.
         let emptier = eligible.len().div_ceil(2).max(wanted - members.len()).min(eligible.len());
         let chosen = candidates.remove(eligible[random.below(emptier)]);
         if !chosen.rack.is_empty() {
@@ -123,7 +126,10 @@ mod tests {
             members.sort();
             members.dedup();
             assert_eq!(members.len(), 3);
-            assert!(members.iter().all(|id| id.0.as_u128() > 2), "{members:?} of the fullest quarter");
+            assert!(
+                members.iter().all(|id| id.0.as_u128() > 2),
+                "{members:?} of the fullest quarter"
+            );
         }
     }
 
@@ -131,7 +137,8 @@ mod tests {
     fn racks_are_distinct_while_there_are_more() {
         for seed in 0..200 {
             let mut nodes = candidates(9);
-            for (node, rack) in nodes.iter_mut().zip(["a", "a", "a", "a", "a", "a", "b", "b", "c"]) {
+            for (node, rack) in nodes.iter_mut().zip(["a", "a", "a", "a", "a", "a", "b", "b", "c"])
+            {
                 node.rack = rack.to_owned();
             }
             let rack_of = |id: DatanodeId| match id.0.as_u128() {
@@ -142,7 +149,8 @@ mod tests {
             let members = place(Replication::Three, nodes.clone(), seed).unwrap();
             let racks: BTreeSet<char> = members.iter().map(|id| rack_of(*id)).collect();
             assert_eq!(racks.len(), 3, "{members:?}");
-            // If there are too few racks, they are used again, so that the container has all its replicas.
+            // If there are too few racks, they are used again, so that the container has all its
+            // replicas.
             nodes.truncate(6);
             assert_eq!(place(Replication::Three, nodes, seed).unwrap().len(), 3);
         }

@@ -1,11 +1,12 @@
-//! The leader's decisions before anything is logged: which container a lease comes from, when containers are closed and
-//! sealed, and when deletions are forgotten.
+//! The leader's decisions before anything is logged: which container a lease comes from, when
+//! containers are closed and sealed, and when deletions are forgotten.
 //!
-//! They depend only on a view of the rows, the fleet's reports, settings, and the time and randomness passed in.
-//! `apply` checks every proposal again. No report is ever a reason to delete anything.
+//! They depend only on a view of the rows, the fleet's reports, settings, and the time and
+//! randomness passed in. `apply` checks every proposal again. No report is ever a reason to delete
+//! anything.
 //!
-//! Not here: what becomes of replicas (`replication`), orders to datanodes (`orders`), proposing and answering
-//! (`server`).
+//! Not here: what becomes of replicas (`replication`), orders to datanodes (`orders`), proposing
+//! and answering (`server`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -22,25 +23,28 @@ use crate::config::ScmConfig;
 use crate::fleet::{Fleet, Liveness, Node};
 use crate::placement::{Candidate, place, replicas_wanted};
 use crate::schema::{
-    CONTAINER, ContainerRow, DATANODE, DatanodeRow, LEASE, LeaseRow, META, OperationalState, ReplicaRow,
-    active_containers, container, corrupt, load, meta, parse_datanode, parse_number, scan,
+    CONTAINER, ContainerRow, DATANODE, DatanodeRow, LEASE, LeaseRow, META, OperationalState,
+    ReplicaRow, active_containers, container, corrupt, load, meta, parse_datanode, parse_number,
+    scan,
 };
 use crate::state::replicas_min;
 
 /// Maximum number of blocks in a deletion transaction, which a datanode makes durable in one step.
 const DELETION_BLOCKS_MAX: usize = 1024;
-/// Maximum number of transactions in a command. Each writes two rows, and the command stays far below 1 MiB.
+/// Maximum number of transactions in a command. Each writes two rows, and the command stays far
+/// below 1 MiB.
 const COMMAND_DELETIONS_MAX: usize = 64;
 /// Maximum number of leases returned in a command. Each is two rows.
 const RETURNS_MAX: usize = 128;
 /// Maximum number of commands proposed per pass over the reports. The rest wait for the next pass.
 const ATTENTION_MAX: usize = 64;
-/// Milliseconds after which a container with fewer members than possible is replaced by a wider one. Until then, one
-/// more failure among its members costs the long bodies that are being written to it. This is less than nodes usually
-/// take to fail one after the other, and more than a restart.
+/// Milliseconds after which a container with fewer members than possible is replaced by a wider
+/// one. Until then, one more failure among its members costs the long bodies that are being written
+/// to it. This is less than nodes usually take to fail one after the other, and more than a
+/// restart.
 const NARROW_MS: u64 = 6_000;
-/// The same if many containers were opened lately. Otherwise a single writer that cannot reach a datanode, though all
-/// others can, would have containers opened and closed all the time.
+/// The same if many containers were opened lately. Otherwise a single writer that cannot reach a
+/// datanode, though all others can, would have containers opened and closed all the time.
 const NARROW_BUSY_MS: u64 = 60_000;
 /// If more containers than this were opened within `BUSY_MS`, `NARROW_BUSY_MS` applies.
 const BUSY_CONTAINERS: u64 = 16;
@@ -94,7 +98,8 @@ impl<R: Rows> Scene<'_, R> {
         let fitting: Vec<ContainerId> = open
             .iter()
             .filter(|(id, row)| {
-                // Skip containers whose leases the next comparison would end. Old complaints do not affect new ones.
+                // Skip containers whose leases the next comparison would end. Old complaints do not
+                // affect new ones.
                 let is_of_use = self.takes_leases(*id, row, &members) && !self.is_let_down(row);
                 !avoid.contains(id) && is_of_use && row.valid().count() >= width
             })
@@ -109,10 +114,11 @@ impl<R: Rows> Scene<'_, R> {
             Ok(members) => (members, String::new()),
             Err(awaited) => (Vec::new(), awaited),
         };
-        // Below the wanted number of open containers a new one is preferred, if datanodes can hold it.
+        // Below the wanted number of open containers a new one is preferred, if datanodes can hold
+        // it.
         let is_short = open.len() < self.config.open_containers && !members.is_empty();
-        let choice =
-            (!fitting.is_empty() && !is_short).then(|| fitting[(seed % fitting.len() as u64) as usize]);
+        let choice = (!fitting.is_empty() && !is_short)
+            .then(|| fitting[(seed % fitting.len() as u64) as usize]);
         let close = match choice {
             None if open.len() >= self.config.open_containers_max => {
                 self.fullest(&open).into_iter().collect()
@@ -130,9 +136,10 @@ impl<R: Rows> Scene<'_, R> {
         Ok(Grant { close, command, awaited, is_full })
     }
 
-    /// Returns the datanodes that this writer may use. Those that failed it are left out if enough others remain.
-    /// Nearly full ones are then accepted, but not full ones. Those that failed another writer but still send
-    /// heartbeats are accepted too, before the one that has just failed this writer.
+    /// Returns the datanodes that this writer may use. Those that failed it are left out if enough
+    /// others remain. Nearly full ones are then accepted, but not full ones. Those that failed
+    /// another writer but still send heartbeats are accepted too, before the one that has just
+    /// failed this writer.
     fn takers(&self, request: &GrantLease) -> Vec<Candidate> {
         let min = replicas_min(request.replication);
         let writable = self.candidates();
@@ -182,10 +189,11 @@ impl<R: Rows> Scene<'_, R> {
         Command::CloseContainers(command::CloseContainers { containers, now_ms: self.now_ms })
     }
 
-    /// Whether a member of an open container is silent or has failed a writer, while others could hold a new container.
-    /// Its leases then end, so that not every gateway finds out for itself. It stays open, so that bodies being written
-    /// can still be degraded, and is granted again when the member is back. A complaint older than the container does
-    /// not count: nothing better was available when it was opened (see [`Self::takers`]).
+    /// Whether a member of an open container is silent or has failed a writer, while others could
+    /// hold a new container. Its leases then end, so that not every gateway finds out for itself.
+    /// It stays open, so that bodies being written can still be degraded, and is granted again when
+    /// the member is back. A complaint older than the container does not count: nothing better was
+    /// available when it was opened (see [`Self::takers`]).
     fn is_let_down(&self, row: &ContainerRow) -> bool {
         let min = replicas_min(row.replication);
         let age_ms = self.now_ms.saturating_sub(row.created_ms);
@@ -202,7 +210,8 @@ impl<R: Rows> Scene<'_, R> {
             || (row.valid().any(has_failed) && self.candidates().len() >= min)
     }
 
-    /// Returns the leases of `held` that must end, and the leases that OM names neither as held nor as ended.
+    /// Returns the leases of `held` that must end, and the leases that OM names neither as held nor
+    /// as ended.
     pub(crate) fn compare_leases(
         &self,
         held: &[LeaseId],
@@ -236,7 +245,8 @@ impl<R: Rows> Scene<'_, R> {
         self.in_service(|id| self.fleet.is_writable(self.config, id, self.now_ns))
     }
 
-    /// Returns the candidates, and datanodes that still send heartbeats although a writer has just failed there.
+    /// Returns the candidates, and datanodes that still send heartbeats although a writer has just
+    /// failed there.
     fn speaking(&self) -> Vec<Candidate> {
         self.in_service(|id| self.fleet.is_speaking(self.config, id, self.now_ns))
     }
@@ -252,18 +262,20 @@ impl<R: Rows> Scene<'_, R> {
             .collect()
     }
 
-    /// Returns the candidates with space for at least one block, if they are enough for a container. A container with a
-    /// full datanode would refuse one block after the other.
+    /// Returns the candidates with space for at least one block, if they are enough for a
+    /// container. A container with a full datanode would refuse one block after the other.
     fn roomy(&self, candidates: &[Candidate], replication: Replication) -> Option<Vec<Candidate>> {
         let has_room = |candidate: &&Candidate| candidate.available_bytes >= self.config.room_min();
         let roomy: Vec<Candidate> = candidates.iter().filter(has_room).cloned().collect();
         (roomy.len() >= replicas_min(replication)).then_some(roomy)
     }
 
-    /// Whether enough datanodes take writes for a container, but too few of them have room for a block.
+    /// Whether enough datanodes take writes for a container, but too few of them have room for a
+    /// block.
     pub(crate) fn lacks_room(&self, replication: Replication) -> bool {
         let candidates = self.candidates();
-        candidates.len() >= replicas_min(replication) && self.roomy(&candidates, replication).is_none()
+        candidates.len() >= replicas_min(replication)
+            && self.roomy(&candidates, replication).is_none()
     }
 
     /// Whether a datanode in service has less than a tenth of its space left.
@@ -280,8 +292,8 @@ impl<R: Rows> Scene<'_, R> {
         self.now_ms >= row.created_ms.saturating_add(wait_ms)
     }
 
-    /// Whether a member is full while others could take the writes. New containers are exempt, because the others may
-    /// have failed the writer for which it was opened.
+    /// Whether a member is full while others could take the writes. New containers are exempt,
+    /// because the others may have failed the writer for which it was opened.
     fn is_cramped(&self, row: &ContainerRow) -> bool {
         let is_full = |datanode| {
             let available = self.fleet.node(datanode).and_then(Node::available_bytes);
@@ -298,7 +310,8 @@ impl<R: Rows> Scene<'_, R> {
     ) -> Result<Vec<(ContainerId, ContainerRow)>, StoreError> {
         let mut open = Vec::new();
         for id in active_containers(self.rows)? {
-            let row = container(self.rows, id)?.ok_or_else(|| corrupt(CONTAINER, &id.to_be_bytes()))?;
+            let row =
+                container(self.rows, id)?.ok_or_else(|| corrupt(CONTAINER, &id.to_be_bytes()))?;
             if row.state == ContainerState::Open && row.replication == replication {
                 open.push((id, row));
             }
@@ -306,8 +319,14 @@ impl<R: Rows> Scene<'_, R> {
         Ok(open)
     }
 
-    /// Whether a lease of this OPEN container is useful now: it has ids and space left, and all members are `takers`.
-    fn takes_leases(&self, id: ContainerId, row: &ContainerRow, takers: &BTreeSet<DatanodeId>) -> bool {
+    /// Whether a lease of this OPEN container is useful now: it has ids and space left, and all
+    /// members are `takers`.
+    fn takes_leases(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        takers: &BTreeSet<DatanodeId>,
+    ) -> bool {
         row.can_grant(LEASE_IDS)
             && row.valid().all(|replica| takers.contains(&replica.datanode))
             && !self.must_close(id, row)
@@ -319,13 +338,15 @@ impl<R: Rows> Scene<'_, R> {
         let is_narrow = row.valid().count() < wanted;
         let gives_way = is_narrow
             && self.is_settled(row)
-            && self.roomy(&self.candidates(), row.replication).is_some_and(|roomy| roomy.len() >= wanted);
+            && self
+                .roomy(&self.candidates(), row.replication)
+                .is_some_and(|roomy| roomy.len() >= wanted);
         gives_way
             || self.is_cramped(row)
             || !row.can_grant(LEASE_IDS)
             || row.valid().any(|replica| {
-                let is_dead =
-                    self.fleet.liveness(self.config, replica.datanode, self.now_ns) == Liveness::Dead;
+                let is_dead = self.fleet.liveness(self.config, replica.datanode, self.now_ns)
+                    == Liveness::Dead;
                 let node = self.fleet.node(replica.datanode);
                 let is_diskless = node.is_some_and(|node| node.available_bytes().is_none());
                 let is_leaving = self.operational(replica.datanode) != OperationalState::InService;
@@ -341,7 +362,8 @@ impl<R: Rows> Scene<'_, R> {
             })
     }
 
-    /// Whether many containers were opened lately. Errors count as no, because they show up elsewhere.
+    /// Whether many containers were opened lately. Errors count as no, because they show up
+    /// elsewhere.
     fn is_busy(&self) -> bool {
         let last = load::<u64>(self.rows, META, meta::LAST_CONTAINER).ok().flatten().unwrap_or(0);
         let Some(earlier) = last.checked_sub(BUSY_CONTAINERS).filter(|earlier| *earlier > 0) else {
@@ -353,11 +375,14 @@ impl<R: Rows> Scene<'_, R> {
 
     fn fullest(&self, open: &[(ContainerId, ContainerRow)]) -> Option<ContainerId> {
         let written = |id: ContainerId, row: &ContainerRow| {
-            let reports =
-                row.valid().filter_map(|replica| self.fleet.report(replica.datanode, id, replica.generation));
+            let reports = row
+                .valid()
+                .filter_map(|replica| self.fleet.report(replica.datanode, id, replica.generation));
             reports.map(|report| report.written_bytes).max().unwrap_or(0)
         };
-        open.iter().max_by_key(|(id, row)| (written(*id, row), std::cmp::Reverse(*id))).map(|(id, _)| *id)
+        open.iter()
+            .max_by_key(|(id, row)| (written(*id, row), std::cmp::Reverse(*id)))
+            .map(|(id, _)| *id)
     }
 
     fn sealed(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
@@ -418,7 +443,8 @@ pub(crate) fn cut_deletions(request: &LogDeletions) -> Vec<Command> {
 /// Splits the return of leases into commands of bounded size.
 pub(crate) fn cut_returns(ended: &[LeaseId]) -> Vec<Command> {
     let cut = ended.chunks(RETURNS_MAX);
-    cut.map(|leases| Command::ReturnLeases(command::ReturnLeases { leases: leases.to_vec() })).collect()
+    cut.map(|leases| Command::ReturnLeases(command::ReturnLeases { leases: leases.to_vec() }))
+        .collect()
 }
 
 /// FNV-1a over the sorted blocks. It tells batches apart, but is no protection against tampering.
@@ -427,5 +453,7 @@ fn fingerprint(by_container: &BTreeMap<ContainerId, BTreeSet<LocalId>>) -> u64 {
         std::iter::once(container.0).chain(blocks.iter().map(|block| block.0))
     });
     let bytes = numbers.flat_map(u64::to_be_bytes);
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
+    })
 }

@@ -5,26 +5,29 @@
 //!   Confirming --OM says which of the unreadable blocks are still live--> Done
 //! ```
 //!
-//! A report shows only the damage that somebody has met, and only OM knows which blocks a replica should have. So all
-//! reachable replicas of a sealed container read OM's live blocks from their disks. The result is a list of *gaps*:
-//! blocks that some replicas could not read, grouped by the replicas that could.
+//! A report shows only the damage that somebody has met, and only OM knows which blocks a replica
+//! should have. So all reachable replicas of a sealed container read OM's live blocks from their
+//! disks. The result is a list of *gaps*: blocks that some replicas could not read, grouped by the
+//! replicas that could.
 //!
 //! Only the leader's memory holds this. A new leader reads again before it gives anything up.
 //!
 //! Invariants:
 //! * A replica that has not answered for every page proves nothing, and may hold any block.
-//! * A result counts only while the replicas and their nodes are as they were when the read-back began. So it is never
-//!   older than the reason to give a replica up.
+//! * A result counts only while the replicas and their nodes are as they were when the read-back
+//!   began. So it is never older than the reason to give a replica up.
 //! * An answer counts only for the ticket that it was asked with.
 //!
-//! Not here: which replicas should go (`replication`), the daily check that blocks exist (`checks`).
+//! Not here: which replicas should go (`replication`), the daily check that blocks exist
+//! (`checks`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::{Rows, StoreError};
 use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{
-    BlocksReadBack, CheckBlocks, LiveBlockList, ReplicaReport, UNREADABLE_BLOCKS_MAX, WantedBlockList,
+    BlocksReadBack, CheckBlocks, LiveBlockList, ReplicaReport, UNREADABLE_BLOCKS_MAX,
+    WantedBlockList,
 };
 
 use crate::fleet::Liveness;
@@ -34,16 +37,19 @@ use crate::replication::Standing;
 use crate::schema::{ContainerRow, OperationalState, ReplicaRow, ReplicaState, container};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// Maximum number of read-backs under way in the cluster, and of lists that OM is asked for at once.
+/// Maximum number of read-backs under way in the cluster, and of lists that OM is asked for at
+/// once.
 const UNDER_WAY_MAX: usize = 8;
-/// Nanoseconds after which a read-back goes on without a replica that has not read its page. Its disk may hang.
+/// Nanoseconds after which a read-back goes on without a replica that has not read its page. Its
+/// disk may hang.
 const PAGE_TIMEOUT_NS: u64 = 15 * 60 * SECOND_NS;
 /// Maximum age in nanoseconds of a result by which a replica is given up.
 const PROOF_AGE_MAX_NS: u64 = 3600 * SECOND_NS;
-/// Nanoseconds after which a container is read again although no replica is about to go. This is long, because each
-/// read of a bad sector brings its disk closer to being taken out of service.
+/// Nanoseconds after which a container is read again although no replica is about to go. This is
+/// long, because each read of a bad sector brings its disk closer to being taken out of service.
 const RESULT_AGE_MAX_NS: u64 = 24 * 3600 * SECOND_NS;
-/// Nanoseconds after which OM is asked again whether the blocks of a gap are live. Their keys may have been deleted.
+/// Nanoseconds after which OM is asked again whether the blocks of a gap are live. Their keys may
+/// have been deleted.
 const CONFIRM_INTERVAL_NS: u64 = 10 * SECOND_NS;
 
 /// The read-backs of one leader: those under way, and results that are still needed.
@@ -60,7 +66,8 @@ pub(crate) struct ReadBack {
     replicas: BTreeMap<DatanodeId, ReplicaFacts>,
     /// The replicas that have read every page so far.
     readers: BTreeMap<DatanodeId, Generation>,
-    /// Names the present question to OM or the datanodes. It begins at a random number and changes with each question.
+    /// Names the present question to OM or the datanodes. It begins at a random number and changes
+    /// with each question.
     ticket: u64,
     stage: Stage,
     /// When the stage began.
@@ -91,7 +98,8 @@ enum Stage {
         page: CheckBlocks,
         unreadable: BTreeMap<DatanodeId, BTreeSet<LocalId>>,
     },
-    /// Waits until OM has confirmed each gap. A block that was deleted after it was listed looks missing too.
+    /// Waits until OM has confirmed each gap. A block that was deleted after it was listed looks
+    /// missing too.
     Confirming,
     Done,
 }
@@ -126,7 +134,8 @@ impl ReadBacks {
         }
     }
 
-    /// Returns the lists to ask OM for. Read-backs under way come first, then the gaps that have waited longest.
+    /// Returns the lists to ask OM for. Read-backs under way come first, then the gaps that have
+    /// waited longest.
     pub(crate) fn wanted_lists(&self, now_ns: u64) -> Vec<WantedBlockList> {
         let wanted = self.0.iter().filter_map(|(id, read_back)| {
             let (confirmed_ns, first) = match read_back.stage {
@@ -137,7 +146,8 @@ impl ReadBacks {
                     (gap.confirmed_ns, *gap.blocks.first()?)
                 }
             };
-            let is_due = confirmed_ns.is_none_or(|at| now_ns.saturating_sub(at) >= CONFIRM_INTERVAL_NS);
+            let is_due =
+                confirmed_ns.is_none_or(|at| now_ns.saturating_sub(at) >= CONFIRM_INTERVAL_NS);
             is_due.then_some((
                 confirmed_ns,
                 WantedBlockList { container: *id, first, ticket: read_back.ticket },
@@ -167,7 +177,8 @@ impl ReadBacks {
         }
     }
 
-    /// Returns the pages that a datanode has yet to read, each with its ticket and the generation of the replica.
+    /// Returns the pages that a datanode has yet to read, each with its ticket and the generation
+    /// of the replica.
     pub(crate) fn pages_for(
         &self,
         datanode: DatanodeId,
@@ -199,7 +210,8 @@ impl ReadBacks {
 impl ReadBack {
     fn new(replicas: BTreeMap<DatanodeId, ReplicaFacts>, ticket: u64, now_ns: u64) -> Self {
         let reachable = replicas.iter().filter(|(_, facts)| facts.is_reachable);
-        let readers = reachable.filter_map(|(datanode, facts)| Some((*datanode, facts.stored?))).collect();
+        let readers =
+            reachable.filter_map(|(datanode, facts)| Some((*datanode, facts.stored?))).collect();
         let stage = Stage::Listing(LocalId(0));
         Self { replicas, readers, ticket, stage, since_ns: now_ns, gaps: BTreeMap::new() }
     }
@@ -229,7 +241,8 @@ impl ReadBack {
 
         for local in unreadable.values().flatten() {
             let holders = unreadable.iter().filter(|(_, blocks)| !blocks.contains(local));
-            let gap = self.gaps.entry(holders.map(|(datanode, _)| *datanode).collect()).or_default();
+            let gap =
+                self.gaps.entry(holders.map(|(datanode, _)| *datanode).collect()).or_default();
             if gap.blocks.len() < UNREADABLE_BLOCKS_MAX {
                 gap.blocks.insert(*local);
             } else {
@@ -245,16 +258,19 @@ impl ReadBack {
         self.enter(next, now_ns);
     }
 
-    /// Removes from the gaps what OM no longer lists. Returns false if the container must be read again.
+    /// Removes from the gaps what OM no longer lists. Returns false if the container must be read
+    /// again.
     fn confirm(&mut self, page: &CheckBlocks, now_ns: u64) -> bool {
         let live: BTreeSet<LocalId> = page.live_ids().collect();
         let was_done = self.is_done();
         for gap in self.gaps.values_mut() {
-            gap.blocks.retain(|local| live.contains(local) || !(page.first..=page.last).contains(local));
+            gap.blocks
+                .retain(|local| live.contains(local) || !(page.first..=page.last).contains(local));
             if !gap.blocks.is_disjoint(&live) {
                 gap.confirmed_ns = Some(now_ns);
             }
-            // The gap may have further blocks, or a replica that it has held back would go by an old result.
+            // The gap may have further blocks, or a replica that it has held back would go by an
+            // old result.
             if gap.blocks.is_empty() && (gap.is_truncated || was_done) {
                 return false;
             }
@@ -269,8 +285,8 @@ impl ReadBack {
 }
 
 impl<R: Rows> Scene<'_, R> {
-    /// Whether the replicas in `staying` have read back every live block that the one on `leaving` may still read.
-    /// Every decision that gives up a replica with data asks this.
+    /// Whether the replicas in `staying` have read back every live block that the one on `leaving`
+    /// may still read. Every decision that gives up a replica with data asks this.
     pub(crate) fn may_give_up(
         &self,
         id: ContainerId,
@@ -285,24 +301,39 @@ impl<R: Rows> Scene<'_, R> {
             .filter(|datanode| *datanode != leaving && result.has_read(*datanode))
             .collect();
         let would_be_lost = |holders: &BTreeSet<DatanodeId>| {
-            holders.is_disjoint(&staying) && (holders.contains(&leaving) || !result.has_read(leaving))
+            holders.is_disjoint(&staying)
+                && (holders.contains(&leaving) || !result.has_read(leaving))
         };
         result.age_ns(self.now_ns) < PROOF_AGE_MAX_NS
             && !staying.is_empty()
             && !result.gaps.keys().any(would_be_lost)
     }
 
-    /// Whether the replica on `datanode` lacks a live block that a VALID one has read back. Blocks that all of them lack
-    /// do not count, or one lost block would leave the container without a source for copies.
-    pub(crate) fn is_incomplete(&self, id: ContainerId, row: &ContainerRow, datanode: DatanodeId) -> bool {
+    /// Whether the replica on `datanode` lacks a live block that a VALID one has read back. Blocks
+    /// that all of them lack do not count, or one lost block would leave the container without a
+    /// source for copies.
+    pub(crate) fn is_incomplete(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        datanode: DatanodeId,
+    ) -> bool {
         self.result(id, row).is_some_and(|result| {
             result.has_read(datanode)
-                && result.gaps.keys().any(|holders| !holders.contains(&datanode) && has_valid(row, holders))
+                && result
+                    .gaps
+                    .keys()
+                    .any(|holders| !holders.contains(&datanode) && has_valid(row, holders))
         })
     }
 
     /// Whether the replica on `datanode` has read back a live block that no VALID replica can read.
-    pub(crate) fn has_last_copy(&self, id: ContainerId, row: &ContainerRow, datanode: DatanodeId) -> bool {
+    pub(crate) fn has_last_copy(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        datanode: DatanodeId,
+    ) -> bool {
         let Some(result) = self.result(id, row) else { return false };
         let is_known = |replica: &ReplicaRow| {
             result.has_read(replica.datanode)
@@ -310,7 +341,10 @@ impl<R: Rows> Scene<'_, R> {
         };
         row.valid().all(is_known)
             && row.valid().any(|replica| result.has_read(replica.datanode))
-            && result.gaps.keys().any(|holders| holders.contains(&datanode) && !has_valid(row, holders))
+            && result
+                .gaps
+                .keys()
+                .any(|holders| holders.contains(&datanode) && !has_valid(row, holders))
     }
 
     /// Decides which read-backs end and which begin. `wanted` are the containers that need one.
@@ -324,9 +358,11 @@ impl<R: Rows> Scene<'_, R> {
         let mut outdated = Vec::new();
         let mut under_way = 0;
         for (id, read_back) in &self.fleet.read_backs.0 {
-            // A result is kept during a copy, so that a copy that fails again and again is not read for each time.
+            // A result is kept during a copy, so that a copy that fails again and again is not read
+            // for each time.
             let row = container(self.rows, *id)?.filter(|row| {
-                let is_copied = row.replicas.iter().any(|replica| replica.state == ReplicaState::Copying);
+                let is_copied =
+                    row.replicas.iter().any(|replica| replica.state == ReplicaState::Copying);
                 (wanted.contains(id) || is_copied) && read_back.replicas == self.facts(*id, row)
             });
             let Some(row) = row else {
@@ -335,7 +371,8 @@ impl<R: Rows> Scene<'_, R> {
             };
 
             let is_wanted = unread.remove(id);
-            let age_max_ns = if self.awaits_proof(*id, &row) { PROOF_AGE_MAX_NS } else { RESULT_AGE_MAX_NS };
+            let age_max_ns =
+                if self.awaits_proof(*id, &row) { PROOF_AGE_MAX_NS } else { RESULT_AGE_MAX_NS };
             if !read_back.is_done() {
                 under_way += 1;
             } else if is_wanted && read_back.age_ns(self.now_ns) >= age_max_ns {
@@ -343,7 +380,8 @@ impl<R: Rows> Scene<'_, R> {
             }
         }
 
-        // Containers without a result come first, so that those which cannot be repaired do not hold up the others.
+        // Containers without a result come first, so that those which cannot be repaired do not
+        // hold up the others.
         outdated.sort_unstable();
         let due = unread.into_iter().chain(outdated.into_iter().map(|(_, id)| id));
         let mut random = SplitMix(seed);
@@ -354,11 +392,12 @@ impl<R: Rows> Scene<'_, R> {
         Ok(plan)
     }
 
-    /// Returns the report of the file that a datanode has for a replica. After a failed copy, the file of an INVALID
-    /// replica is of an earlier generation than its row.
+    /// Returns the report of the file that a datanode has for a replica. After a failed copy, the
+    /// file of an INVALID replica is of an earlier generation than its row.
     pub(crate) fn stored(&self, id: ContainerId, replica: &ReplicaRow) -> Option<&ReplicaReport> {
         let report = self.fleet.stored(replica.datanode, id)?;
-        (replica.state != ReplicaState::Valid || report.generation == replica.generation).then_some(report)
+        (replica.state != ReplicaState::Valid || report.generation == replica.generation)
+            .then_some(report)
     }
 
     /// Returns the container's read-back, if it is complete and still counts.
@@ -421,10 +460,21 @@ mod tests {
         ticket.wrapping_add(1)
     }
 
-    fn answer(all: &mut ReadBacks, number: u128, ticket: u64, unreadable: impl IntoIterator<Item = u64>) {
+    fn answer(
+        all: &mut ReadBacks,
+        number: u128,
+        ticket: u64,
+        unreadable: impl IntoIterator<Item = u64>,
+    ) {
         let (datanode, unreadable) = (node(number), unreadable.into_iter().map(LocalId).collect());
         all.take_answer(
-            BlocksReadBack { datanode, container: ID, generation: Generation(1), ticket, unreadable },
+            BlocksReadBack {
+                datanode,
+                container: ID,
+                generation: Generation(1),
+                ticket,
+                unreadable,
+            },
             0,
         );
     }

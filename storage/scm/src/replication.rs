@@ -7,16 +7,19 @@
 //!     --> at target: read back, then drop what is not needed (DeleteReplicas)
 //! ```
 //!
-//! Decisions depend only on rows, the fleet's reports, settings, a seed and the time. `apply` checks them again.
+//! Decisions depend only on rows, the fleet's reports, settings, a seed and the time. `apply`
+//! checks them again.
 //!
 //! Invariants:
-//! * A replica is dropped only while the target number of *others* was reported healthy in this leader's term, by nodes
-//!   that still send heartbeats.
-//! * A sealed replica that can be read is invalidated, overwritten or dropped only if those that stay have read back
-//!   every live block that it can read ([`Scene::may_give_up`]). A copy that is given up deletes only itself.
+//! * A replica is dropped only while the target number of *others* was reported healthy in this
+//!   leader's term, by nodes that still send heartbeats.
+//! * A sealed replica that can be read is invalidated, overwritten or dropped only if those that
+//!   stay have read back every live block that it can read ([`Scene::may_give_up`]). A copy that is
+//!   given up deletes only itself.
 //! * Only sealed replicas reported healthy in this term are copied.
 //! * A dead node's sealed replicas stay VALID until others replace them, because nodes come back.
-//! * A node silent since this term began counts as present until it is dead, so a new leader does not start copying.
+//! * A node silent since this term began counts as present until it is dead, so a new leader does
+//!   not start copying.
 //!
 //! Not here: orders to datanodes (`orders`), what commands do (`state`).
 
@@ -33,13 +36,15 @@ use crate::fleet::{Fleet, Liveness};
 use crate::placement::{Candidate, SplitMix, choose, replicas_wanted};
 use crate::prepare::Scene;
 use crate::schema::{
-    ContainerRow, DatanodeRow, OperationalState, ReplicaRow, ReplicaState, container, tended_containers,
+    ContainerRow, DatanodeRow, OperationalState, ReplicaRow, ReplicaState, container,
+    tended_containers,
 };
 
 /// What the leader knows of a replica that is logged as VALID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// Reported whole in this term, by a node that still sends heartbeats. Also sealed, if its container is CLOSED.
+    /// Reported whole in this term, by a node that still sends heartbeats. Also sealed, if its
+    /// container is CLOSED.
     Healthy,
     /// Not known to be healthy, but nothing bad is known either.
     Present,
@@ -91,7 +96,9 @@ impl<R: Rows> Scene<'_, R> {
     pub(crate) fn tend(&self, id: ContainerId, row: &ContainerRow) -> Vec<Command> {
         let mut commands = Vec::new();
         match row.state {
-            ContainerState::Open | ContainerState::Closing => commands.extend(self.leave_out_dead(id, row)),
+            ContainerState::Open | ContainerState::Closing => {
+                commands.extend(self.leave_out_dead(id, row))
+            }
             ContainerState::Closed => {
                 commands.extend(self.end_copies(id, row));
                 // One step at a time. The next pass decides what follows from it.
@@ -106,20 +113,24 @@ impl<R: Rows> Scene<'_, R> {
         commands
     }
 
-    /// Whether a container needs a read-back: a replica is about to go, or one may lack blocks that another has.
+    /// Whether a container needs a read-back: a replica is about to go, or one may lack blocks that
+    /// another has.
     fn wants_read_back(&self, id: ContainerId, row: &ContainerRow) -> bool {
         if row.state != ContainerState::Closed {
             return false;
         }
-        let mut lists =
-            row.valid().filter_map(|replica| self.stored(id, replica)).map(|report| &report.unreadable);
+        let mut lists = row
+            .valid()
+            .filter_map(|replica| self.stored(id, replica))
+            .map(|report| &report.unreadable);
         let first = lists.next();
         lists.any(|list| Some(list) != first)
             || row.valid().any(|replica| self.is_incomplete(id, row, replica.datanode))
             || self.awaits_proof(id, row)
     }
 
-    /// Whether a replica of a sealed container is to be dropped, invalidated or overwritten if a read-back allows it.
+    /// Whether a replica of a sealed container is to be dropped, invalidated or overwritten if a
+    /// read-back allows it.
     pub(crate) fn awaits_proof(&self, id: ContainerId, row: &ContainerRow) -> bool {
         let is_replaceable = |replica: &ReplicaRow| {
             replica.state == ReplicaState::Invalid
@@ -141,7 +152,8 @@ impl<R: Rows> Scene<'_, R> {
         let tally = self.tally(id, row);
         // With a single readable replica, do not wait for dead nodes to return.
         let waiting = if tally.reachable <= 1 { 0 } else { tally.waiting };
-        let mut missing = self.required(row, &tally).saturating_sub(tally.counted + tally.copying + waiting);
+        let mut missing =
+            self.required(row, &tally).saturating_sub(tally.counted + tally.copying + waiting);
         if missing == 0 && tally.copying == 0 && self.must_spread(id, row) {
             missing = 1;
         }
@@ -152,7 +164,8 @@ impl<R: Rows> Scene<'_, R> {
         })
     }
 
-    /// Begins copies for the most urgent containers, until `repair_copies_max` copies are under way.
+    /// Begins copies for the most urgent containers, until `repair_copies_max` copies are under
+    /// way.
     pub(crate) fn begin_copies(
         &self,
         shortages: &BTreeSet<Shortage>,
@@ -163,7 +176,9 @@ impl<R: Rows> Scene<'_, R> {
         let mut busy: BTreeMap<DatanodeId, usize> = BTreeMap::new();
         for id in tended_containers(self.rows)? {
             let Some(row) = container(self.rows, id)? else { continue };
-            for replica in row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying) {
+            for replica in
+                row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying)
+            {
                 under_way += 1;
                 *busy.entry(replica.datanode).or_default() += 1;
                 if let Some((source, _)) = replica.source {
@@ -180,7 +195,9 @@ impl<R: Rows> Scene<'_, R> {
             let id = shortage.container;
             let Some(row) = container(self.rows, id)? else { continue };
             // At most one new copy per container in a pass. The next pass counts it.
-            let Some((source, target)) = self.choose_copy(id, &row, &busy, random.next())? else { continue };
+            let Some((source, target)) = self.choose_copy(id, &row, &busy, random.next())? else {
+                continue;
+            };
             for node in [source.0, target] {
                 *busy.entry(node).or_default() += 1;
             }
@@ -191,7 +208,12 @@ impl<R: Rows> Scene<'_, R> {
     }
 
     /// Returns what is known of a VALID replica.
-    pub(crate) fn standing(&self, id: ContainerId, row: &ContainerRow, replica: &ReplicaRow) -> Standing {
+    pub(crate) fn standing(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        replica: &ReplicaRow,
+    ) -> Standing {
         let node = replica.datanode;
         if self.is_forgotten(node) {
             return Standing::Gone;
@@ -199,14 +221,17 @@ impl<R: Rows> Scene<'_, R> {
         let liveness = self.fleet.liveness(self.config, node, self.now_ns);
         if liveness == Liveness::Dead {
             let silence_ms = self.fleet.silence_ms(node, self.now_ns);
-            return Standing::Dead { for_ms: silence_ms.saturating_sub(self.config.dead_silence_ms) };
+            return Standing::Dead {
+                for_ms: silence_ms.saturating_sub(self.config.dead_silence_ms),
+            };
         }
         if liveness == Liveness::Unknown {
             return Standing::Present;
         }
         let is_closed = row.state == ContainerState::Closed;
         let Some(report) = self.fleet.report(node, id, replica.generation) else {
-            // A replica is created when its first block is written, so an open container may lack some.
+            // A replica is created when its first block is written, so an open container may lack
+            // some.
             return if is_closed { Standing::Gone } else { Standing::Present };
         };
         match report.condition {
@@ -214,8 +239,9 @@ impl<R: Rows> Scene<'_, R> {
                 Standing::Gone
             }
             ReplicaCondition::Copying { .. } => Standing::Present,
-            // A `deletion_done` below the purged number is no damage. The replica did those deletions, but its datanode
-            // has rebuilt its index since. The next deletion tells it the number.
+            // A `deletion_done` below the purged number is no damage. The replica did those
+            // deletions, but its datanode has rebuilt its index since. The next deletion tells it
+            // the number.
             ReplicaCondition::Whole | ReplicaCondition::CopyVerified => {
                 let speaks = matches!(liveness, Liveness::Live | Liveness::Silent);
                 if report.is_unhealthy || self.is_incomplete(id, row, node) {
@@ -229,14 +255,16 @@ impl<R: Rows> Scene<'_, R> {
         }
     }
 
-    /// Whether an operator has had the node forgotten. A container's last VALID replica stays in its row even then.
+    /// Whether an operator has had the node forgotten. A container's last VALID replica stays in
+    /// its row even then.
     pub(crate) fn is_forgotten(&self, node: DatanodeId) -> bool {
         !self.nodes.contains_key(&node)
     }
 
     /// Counts the replicas of a container.
     pub(crate) fn tally(&self, id: ContainerId, row: &ContainerRow) -> Tally {
-        let copying = row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying).count();
+        let copying =
+            row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying).count();
         let mut tally = Tally { copying, ..Tally::default() };
         for replica in row.valid() {
             let standing = self.standing(id, row, replica);
@@ -262,19 +290,23 @@ impl<R: Rows> Scene<'_, R> {
         tally
     }
 
-    /// Replicas wanted on nodes in service. Those in maintenance count too, but `maintenance_replicas` must be here.
+    /// Replicas wanted on nodes in service. Those in maintenance count too, but
+    /// `maintenance_replicas` must be here.
     fn required(&self, row: &ContainerRow, tally: &Tally) -> usize {
         let target = replicas_wanted(row.replication);
         target.saturating_sub(tally.maintained).max(self.config.maintenance_replicas.min(target))
     }
 
-    /// Whether too few healthy replicas of a container are elsewhere for `datanode` to go. A node that is being
-    /// decommissioned is needed until its replica is dropped, because only that takes a read-back.
+    /// Whether too few healthy replicas of a container are elsewhere for `datanode` to go. A node
+    /// that is being decommissioned is needed until its replica is dropped, because only that takes
+    /// a read-back.
     pub(crate) fn needs(&self, id: ContainerId, row: &ContainerRow, datanode: DatanodeId) -> bool {
         if self.is_leaving(datanode) {
             return row.kept_on(datanode).is_some();
         }
-        let Some(here) = row.valid().find(|replica| replica.datanode == datanode) else { return false };
+        let Some(here) = row.valid().find(|replica| replica.datanode == datanode) else {
+            return false;
+        };
         match row.state {
             ContainerState::Open | ContainerState::Closing => return true,
             ContainerState::Deleting | ContainerState::Deleted => return false,
@@ -288,8 +320,8 @@ impl<R: Rows> Scene<'_, R> {
             }
             _ => target,
         };
-        let itself =
-            operational == OperationalState::InService && self.standing(id, row, here) == Standing::Healthy;
+        let itself = operational == OperationalState::InService
+            && self.standing(id, row, here) == Standing::Healthy;
         self.tally(id, row).healthy - usize::from(itself) < wanted
     }
 
@@ -313,8 +345,12 @@ impl<R: Rows> Scene<'_, R> {
         if row.valid().any(|replica| self.standing(id, row, replica) == Standing::Damaged) {
             health.push(ContainerHealth::Unhealthy);
         }
-        let all_racks: BTreeSet<&str> =
-            self.nodes.values().map(|node| node.rack.as_str()).filter(|rack| !rack.is_empty()).collect();
+        let all_racks: BTreeSet<&str> = self
+            .nodes
+            .values()
+            .map(|node| node.rack.as_str())
+            .filter(|rack| !rack.is_empty())
+            .collect();
         if self.sole_rack(row.valid()).is_some() && all_racks.len() > 1 {
             health.push(ContainerHealth::MisPlaced);
         }
@@ -331,26 +367,35 @@ impl<R: Rows> Scene<'_, R> {
     }
 
     fn is_leaving(&self, id: DatanodeId) -> bool {
-        matches!(self.operational(id), OperationalState::Decommissioning | OperationalState::Decommissioned)
+        matches!(
+            self.operational(id),
+            OperationalState::Decommissioning | OperationalState::Decommissioned
+        )
     }
 
     fn is_maintained(&self, id: DatanodeId) -> bool {
-        matches!(self.operational(id), OperationalState::Maintenance | OperationalState::EnteringMaintenance)
+        matches!(
+            self.operational(id),
+            OperationalState::Maintenance | OperationalState::EnteringMaintenance
+        )
     }
 
     fn rack(&self, id: DatanodeId) -> Option<&str> {
         self.nodes.get(&id).map(|node| node.rack.as_str()).filter(|rack| !rack.is_empty())
     }
 
-    /// Returns the rack that holds all of these replicas, if there are several. Its failure would take all of them.
+    /// Returns the rack that holds all of these replicas, if there are several. Its failure would
+    /// take all of them.
     fn sole_rack<'b>(&self, replicas: impl Iterator<Item = &'b ReplicaRow>) -> Option<&str> {
-        let racks: Vec<Option<&str>> = replicas.map(|replica| self.rack(replica.datanode)).collect();
+        let racks: Vec<Option<&str>> =
+            replicas.map(|replica| self.rack(replica.datanode)).collect();
         let first = racks.first().copied().flatten()?;
         (racks.len() > 1 && racks.iter().all(|rack| *rack == Some(first))).then_some(first)
     }
 
-    /// Whether a container has enough healthy replicas, but all in one rack, while another rack could take a copy. The
-    /// copy is then made, and one replica in the first rack is dropped as excess.
+    /// Whether a container has enough healthy replicas, but all in one rack, while another rack
+    /// could take a copy. The copy is then made, and one replica in the first rack is dropped as
+    /// excess.
     fn must_spread(&self, id: ContainerId, row: &ContainerRow) -> bool {
         let healthy = self.healthy_in_service(id, row);
         if healthy.len() < replicas_wanted(row.replication) {
@@ -360,7 +405,11 @@ impl<R: Rows> Scene<'_, R> {
         self.targets(row, 0).iter().any(|target| !target.rack.is_empty() && target.rack != sole)
     }
 
-    fn healthy_in_service<'b>(&self, id: ContainerId, row: &'b ContainerRow) -> Vec<&'b ReplicaRow> {
+    fn healthy_in_service<'b>(
+        &self,
+        id: ContainerId,
+        row: &'b ContainerRow,
+    ) -> Vec<&'b ReplicaRow> {
         let is_healthy = |replica: &&ReplicaRow| {
             self.operational(replica.datanode) == OperationalState::InService
                 && self.standing(id, row, replica) == Standing::Healthy
@@ -368,8 +417,14 @@ impl<R: Rows> Scene<'_, R> {
         row.valid().filter(is_healthy).collect()
     }
 
-    /// Whether a copy to a datanode may replace a file of the container, now or when a disk comes back.
-    fn may_overwrite_file(&self, id: ContainerId, row: &ContainerRow, datanode: DatanodeId) -> bool {
+    /// Whether a copy to a datanode may replace a file of the container, now or when a disk comes
+    /// back.
+    fn may_overwrite_file(
+        &self,
+        id: ContainerId,
+        row: &ContainerRow,
+        datanode: DatanodeId,
+    ) -> bool {
         self.fleet.stored(datanode, id).is_some()
             || (self.has_disk_away(datanode) && row.kept_on(datanode).is_some())
     }
@@ -377,12 +432,13 @@ impl<R: Rows> Scene<'_, R> {
     /// Whether a datanode has a disk that is out of service, and another one that can take copies.
     fn has_disk_away(&self, datanode: DatanodeId) -> bool {
         self.fleet.node(datanode).is_some_and(|node| {
-            node.disks.iter().any(|disk| disk.is_failed) && node.disks.iter().any(|disk| !disk.is_failed)
+            node.disks.iter().any(|disk| disk.is_failed)
+                && node.disks.iter().any(|disk| !disk.is_failed)
         })
     }
 
-    /// Invalidates replicas of a container that is written to or being sealed, if their nodes are dead or have lost
-    /// them. A replica on a node that still reports must remain.
+    /// Invalidates replicas of a container that is written to or being sealed, if their nodes are
+    /// dead or have lost them. A replica on a node that still reports must remain.
     fn leave_out_dead(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
         let is_out = |replica: &&ReplicaRow| {
             matches!(self.standing(id, row, replica), Standing::Dead { .. } | Standing::Gone)
@@ -392,12 +448,14 @@ impl<R: Rows> Scene<'_, R> {
             matches!(liveness, Liveness::Live | Liveness::Silent | Liveness::Stale)
         };
         let out: Vec<_> = row.valid().filter(is_out).map(ReplicaRow::life).collect();
-        let is_one_left = row.valid().any(|replica| !out.contains(&replica.life()) && speaks(replica))
-            || wire::planted::last_valid_marked_invalid();
+        let is_one_left =
+            row.valid().any(|replica| !out.contains(&replica.life()) && speaks(replica))
+                || wire::planted::last_valid_marked_invalid();
         (!out.is_empty() && is_one_left).then(|| self.invalidate(id, out))
     }
 
-    /// Invalidates lost and damaged replicas of a sealed container, so that their nodes can take new ones.
+    /// Invalidates lost and damaged replicas of a sealed container, so that their nodes can take
+    /// new ones.
     fn leave_out_broken(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
         let healthy = self.with_standing(id, row, Standing::Healthy);
         if healthy.is_empty() {
@@ -409,12 +467,17 @@ impl<R: Rows> Scene<'_, R> {
         // One at a time, so that the other still serves what it can read.
         out.truncate(1);
         out.extend(self.with_standing(id, row, Standing::Gone));
-        (!out.is_empty()).then(|| self.invalidate(id, out.into_iter().map(ReplicaRow::life).collect()))
+        (!out.is_empty())
+            .then(|| self.invalidate(id, out.into_iter().map(ReplicaRow::life).collect()))
     }
 
-    /// Returns the damaged replicas if no other node can take a new one. Otherwise they stay VALID until they are
-    /// replaced, because they can be read in part.
-    fn damaged_in_the_way<'b>(&self, id: ContainerId, row: &'b ContainerRow) -> Vec<&'b ReplicaRow> {
+    /// Returns the damaged replicas if no other node can take a new one. Otherwise they stay VALID
+    /// until they are replaced, because they can be read in part.
+    fn damaged_in_the_way<'b>(
+        &self,
+        id: ContainerId,
+        row: &'b ContainerRow,
+    ) -> Vec<&'b ReplicaRow> {
         let damaged = self.with_standing(id, row, Standing::Damaged);
         if damaged.is_empty() {
             return damaged;
@@ -436,9 +499,11 @@ impl<R: Rows> Scene<'_, R> {
         row.valid().filter(|replica| self.standing(id, row, replica) == standing).collect()
     }
 
-    /// Makes an INVALID replica VALID if it has the last copy of a block, because clients read only VALID ones.
+    /// Makes an INVALID replica VALID if it has the last copy of a block, because clients read only
+    /// VALID ones.
     fn reinstate(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
-        let mut invalid = row.replicas.iter().filter(|replica| replica.state == ReplicaState::Invalid);
+        let mut invalid =
+            row.replicas.iter().filter(|replica| replica.state == ReplicaState::Invalid);
         let last = invalid.find(|replica| self.has_last_copy(id, row, replica.datanode))?;
         let stored = self.stored(id, last)?.generation;
         Some(Command::ReinstateReplica(command::ReinstateReplica {
@@ -448,16 +513,22 @@ impl<R: Rows> Scene<'_, R> {
         }))
     }
 
-    fn invalidate(&self, container: ContainerId, replicas: Vec<(DatanodeId, Generation)>) -> Command {
+    fn invalidate(
+        &self,
+        container: ContainerId,
+        replicas: Vec<(DatanodeId, Generation)>,
+    ) -> Command {
         let now_ms = self.now_ms;
         Command::InvalidateReplicas(command::InvalidateReplicas { container, replicas, now_ms })
     }
 
-    /// Makes verified copies VALID. Gives up copies that failed, stalled, lost their source or are not needed.
+    /// Makes verified copies VALID. Gives up copies that failed, stalled, lost their source or are
+    /// not needed.
     fn end_copies(&self, id: ContainerId, row: &ContainerRow) -> Vec<Command> {
         let mut commands = Vec::new();
         let mut given_up = Vec::new();
-        for replica in row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying) {
+        for replica in row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying)
+        {
             let (node, generation) = replica.life();
             let report = self.fleet.report(node, id, generation);
             let is_verified = report.is_some_and(|report| {
@@ -470,15 +541,17 @@ impl<R: Rows> Scene<'_, R> {
                 report.is_unhealthy
                     || matches!(
                         report.condition,
-                        ReplicaCondition::CopyFailed | ReplicaCondition::Lost | ReplicaCondition::Dropped
+                        ReplicaCondition::CopyFailed
+                            | ReplicaCondition::Lost
+                            | ReplicaCondition::Dropped
                     )
             });
             let is_dead = self.fleet.liveness(self.config, node, self.now_ns) == Liveness::Dead;
             let stalled_ms = self.fleet.copy_stalled_ms(node, (id, generation), self.now_ns);
             let has_source = replica.source.is_some_and(|source| row.is_valid(source));
             if is_verified && has_source {
-                // Nothing is purged while a copy is under way, so the copy has done every purged deletion. The reported
-                // number may be lower, if the source lost it with its index.
+                // Nothing is purged while a copy is under way, so the copy has done every purged
+                // deletion. The reported number may be lower, if the source lost it with its index.
                 let reported = report.map_or(0, |report| report.deletion_done);
                 commands.push(Command::EndCopy(command::EndCopy {
                     container: id,
@@ -492,7 +565,8 @@ impl<R: Rows> Scene<'_, R> {
                 || stalled_ms >= self.config.copy_silence_ms
                 || !self.is_copy_needed(id, row, node)
             {
-                // A drop would also remove the replica that the copy was to replace, or the copy that has replaced it.
+                // A drop would also remove the replica that the copy was to replace, or the copy
+                // that has replaced it.
                 let has_nothing_else = self.fleet.node(node).is_some()
                     && self.fleet.stored(node, id).is_none()
                     && !self.fleet.has_up_to(node, id, Generation(generation.0.saturating_sub(1)));
@@ -510,7 +584,8 @@ impl<R: Rows> Scene<'_, R> {
         commands
     }
 
-    /// Whether the target number is not met without the copy to `node`, or the copy goes into a second rack.
+    /// Whether the target number is not met without the copy to `node`, or the copy goes into a
+    /// second rack.
     fn is_copy_needed(&self, id: ContainerId, row: &ContainerRow, node: DatanodeId) -> bool {
         let healthy = self.healthy_in_service(id, row);
         let sole_rack = self.sole_rack(healthy.iter().copied());
@@ -556,8 +631,13 @@ impl<R: Rows> Scene<'_, R> {
         not_counted.map(ReplicaRow::life).chain(self.excess(healthy, target)).collect()
     }
 
-    /// Chooses which surplus replicas to drop: first those that share a rack, then those on the fullest nodes.
-    fn excess(&self, mut healthy: Vec<&ReplicaRow>, target: usize) -> Vec<(DatanodeId, Generation)> {
+    /// Chooses which surplus replicas to drop: first those that share a rack, then those on the
+    /// fullest nodes.
+    fn excess(
+        &self,
+        mut healthy: Vec<&ReplicaRow>,
+        target: usize,
+    ) -> Vec<(DatanodeId, Generation)> {
         let mut dropped = Vec::new();
         while healthy.len() > target {
             let shares_rack = |at: usize| {
@@ -578,9 +658,10 @@ impl<R: Rows> Scene<'_, R> {
         dropped
     }
 
-    /// Forgets DELETING replicas that their nodes no longer report, and those on forgotten nodes, which never will. If
-    /// such a node returns, its replica is listed again as INVALID. A copy that never began stays listed while the
-    /// node has the replica that the copy was to replace, because nothing else has that one deleted.
+    /// Forgets DELETING replicas that their nodes no longer report, and those on forgotten nodes,
+    /// which never will. If such a node returns, its replica is listed again as INVALID. A copy
+    /// that never began stays listed while the node has the replica that the copy was to replace,
+    /// because nothing else has that one deleted.
     fn forget_dropped(&self, id: ContainerId, row: &ContainerRow) -> Option<Command> {
         let is_gone = |replica: &&ReplicaRow| {
             replica.state == ReplicaState::Deleting
@@ -593,7 +674,8 @@ impl<R: Rows> Scene<'_, R> {
             .then_some(Command::ForgetReplicas(command::ForgetReplicas { container: id, replicas }))
     }
 
-    /// Returns source and target of one more copy. None if there is no healthy sealed replica or no suitable node.
+    /// Returns source and target of one more copy. None if there is no healthy sealed replica or no
+    /// suitable node.
     fn choose_copy(
         &self,
         id: ContainerId,
@@ -610,22 +692,28 @@ impl<R: Rows> Scene<'_, R> {
         let load = |node: DatanodeId| busy.get(&node).copied().unwrap_or(0);
         // A copy does not wait for a read-back, so it takes the replica that looks most complete.
         let source = row.valid().filter(is_source).min_by_key(|replica| {
-            let lacks =
-                self.stored(id, replica).map(|report| (report.unreadable.len(), Reverse(report.block_count)));
+            let lacks = self
+                .stored(id, replica)
+                .map(|report| (report.unreadable.len(), Reverse(report.block_count)));
             (lacks, load(replica.datanode), replica.datanode)
         });
         let Some(source) = source else { return Ok(None) };
         let report = self.fleet.report(source.datanode, id, source.generation);
         let bytes = report.map_or(0, |report| report.written_bytes);
-        let racks: BTreeSet<String> =
-            row.valid().filter_map(|replica| self.rack(replica.datanode)).map(str::to_owned).collect();
+        let racks: BTreeSet<String> = row
+            .valid()
+            .filter_map(|replica| self.rack(replica.datanode))
+            .map(str::to_owned)
+            .collect();
         let mut targets = self.targets(row, bytes);
         // The copy overwrites what its target has of the container.
         targets.retain(|target| {
-            !self.may_overwrite_file(id, row, target.id) || self.may_give_up(id, row, target.id, &[source])
+            !self.may_overwrite_file(id, row, target.id)
+                || self.may_give_up(id, row, target.id, &[source])
         });
         // Prefer a new rack, then an idle node.
-        let is_new_rack = |target: &Candidate| !target.rack.is_empty() && !racks.contains(&target.rack);
+        let is_new_rack =
+            |target: &Candidate| !target.rack.is_empty() && !racks.contains(&target.rack);
         if targets.iter().any(is_new_rack) {
             targets.retain(is_new_rack);
         } else if self.healthy_in_service(id, row).len() >= replicas_wanted(row.replication) {
@@ -633,13 +721,14 @@ impl<R: Rows> Scene<'_, R> {
             return Ok(None);
         }
         let least = targets.iter().map(|target| load(target.id)).min().unwrap_or(0);
-        let targets: Vec<Candidate> = targets.into_iter().filter(|target| load(target.id) == least).collect();
+        let targets: Vec<Candidate> =
+            targets.into_iter().filter(|target| load(target.id) == least).collect();
         let chosen = choose(1, targets, racks, seed);
         Ok(chosen.first().map(|target| (source.life(), *target)))
     }
 
-    /// Returns the nodes that can take a copy of `bytes` bytes. These are nodes without a replica of the container. If
-    /// there are none, nodes with an INVALID replica, which the copy replaces.
+    /// Returns the nodes that can take a copy of `bytes` bytes. These are nodes without a replica
+    /// of the container. If there are none, nodes with an INVALID replica, which the copy replaces.
     fn targets(&self, row: &ContainerRow, bytes: u64) -> Vec<Candidate> {
         let has_room = |candidate: &Candidate| candidate.available_bytes > bytes;
         let with = |is_wanted: &dyn Fn(Option<&ReplicaRow>) -> bool| -> Vec<Candidate> {
@@ -651,7 +740,9 @@ impl<R: Rows> Scene<'_, R> {
         };
         let fresh = with(&|there| there.is_none());
         if fresh.is_empty() {
-            return with(&|there| there.is_some_and(|replica| replica.state == ReplicaState::Invalid));
+            return with(&|there| {
+                there.is_some_and(|replica| replica.state == ReplicaState::Invalid)
+            });
         }
         fresh
     }
@@ -662,11 +753,16 @@ fn delete(container: ContainerId, replicas: Vec<(DatanodeId, Generation)>) -> Co
 }
 
 /// Records the progress of copies under way.
-pub(crate) fn watch_copies(fleet: &mut Fleet, rows: &impl Rows, now_ns: u64) -> Result<(), StoreError> {
+pub(crate) fn watch_copies(
+    fleet: &mut Fleet,
+    rows: &impl Rows,
+    now_ns: u64,
+) -> Result<(), StoreError> {
     let mut copies = BTreeSet::new();
     for id in tended_containers(rows)? {
         let Some(row) = container(rows, id)? else { continue };
-        for replica in row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying) {
+        for replica in row.replicas.iter().filter(|replica| replica.state == ReplicaState::Copying)
+        {
             copies.insert((replica.datanode, (id, replica.generation)));
         }
     }
@@ -677,7 +773,8 @@ pub(crate) fn watch_copies(fleet: &mut Fleet, rows: &impl Rows, now_ns: u64) -> 
     Ok(())
 }
 
-/// What a pass over all containers found. Operators see it, and it decides when nodes may leave service.
+/// What a pass over all containers found. Operators see it, and it decides when nodes may leave
+/// service.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Findings {
     pub(crate) missing: u64,
@@ -696,7 +793,12 @@ pub(crate) struct Findings {
 
 impl Findings {
     /// Adds a container.
-    pub(crate) fn add<R: Rows>(&mut self, scene: &Scene<'_, R>, id: ContainerId, row: &ContainerRow) {
+    pub(crate) fn add<R: Rows>(
+        &mut self,
+        scene: &Scene<'_, R>,
+        id: ContainerId,
+        row: &ContainerRow,
+    ) {
         for health in scene.health(id, row) {
             match health {
                 ContainerHealth::Missing => self.missing += 1,
@@ -723,7 +825,8 @@ impl Findings {
     }
 }
 
-/// Returns a node's next state after a full pass, if it changes: the node may go, or its maintenance is over.
+/// Returns a node's next state after a full pass, if it changes: the node may go, or its
+/// maintenance is over.
 pub(crate) fn next_operational(
     row: &DatanodeRow,
     needing: u64,
@@ -731,9 +834,13 @@ pub(crate) fn next_operational(
 ) -> Option<(OperationalState, Option<u64>)> {
     let is_over = row.maintenance_until_ms.is_some_and(|until_ms| now_ms >= until_ms);
     match row.operational {
-        OperationalState::Decommissioning if needing == 0 => Some((OperationalState::Decommissioned, None)),
+        OperationalState::Decommissioning if needing == 0 => {
+            Some((OperationalState::Decommissioned, None))
+        }
         // A replica has turned up there, or an earlier version let the node go without a read-back.
-        OperationalState::Decommissioned if needing > 0 => Some((OperationalState::Decommissioning, None)),
+        OperationalState::Decommissioned if needing > 0 => {
+            Some((OperationalState::Decommissioning, None))
+        }
         OperationalState::Maintenance | OperationalState::EnteringMaintenance if is_over => {
             Some((OperationalState::InService, None))
         }

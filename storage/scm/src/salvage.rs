@@ -1,7 +1,8 @@
 //! Repairs a stopped SCM whose log is damaged: cuts the log there, and makes up for what is lost.
 //!
-//! SCM logs nothing on behalf of clients. But lost commands may have opened containers and granted ids. So the command
-//! that follows the cut restores the containers that OM knows, and skips all such numbers (`state::container`).
+//! SCM logs nothing on behalf of clients. But lost commands may have opened containers and granted
+//! ids. So the command that follows the cut restores the containers that OM knows, and skips all
+//! such numbers (`state::container`).
 //!
 //! Not here: the log (`consensus`), asking the operator (`cli`).
 
@@ -20,7 +21,8 @@ use crate::schema::{META, container, load, meta};
 use crate::server::group_config;
 use crate::state::{FIRST_GENERATION, ScmState};
 
-/// How many numbers to skip. The state is written every few seconds, so far fewer can have been given since.
+/// How many numbers to skip. The state is written every few seconds, so far fewer can have been
+/// given since.
 const NUMBERS_SKIPPED: u64 = 1 << 20;
 
 /// A stopped SCM, which no process has open.
@@ -45,8 +47,8 @@ impl StoppedScm {
         self.0.lost().count
     }
 
-    /// Cuts the log at the first missing entry. `leases` are OM's, and `containers` are those with OM's blocks. Returns
-    /// the names of the damaged files, which stay in the directory.
+    /// Cuts the log at the first missing entry. `leases` are OM's, and `containers` are those with
+    /// OM's blocks. Returns the names of the damaged files, which stay in the directory.
     ///
     /// # Errors
     /// If the directory cannot be written.
@@ -71,8 +73,8 @@ impl StoppedScm {
         self.0.salvage(Command::MakeUpForLoss(command).encode())
     }
 
-    /// Returns those of OM's containers that the state does not know. Only leases say which datanodes a container is
-    /// on. But if there is only one datanode, the container must be there.
+    /// Returns those of OM's containers that the state does not know. Only leases say which
+    /// datanodes a container is on. But if there is only one datanode, the container must be there.
     fn closed(
         &self,
         leases: &[Lease],
@@ -80,7 +82,9 @@ impl StoppedScm {
     ) -> Result<Vec<KnownContainer>, StoreError> {
         let view = self.0.view()?;
         let mut known: BTreeSet<DatanodeId> = datanodes(&view)?.into_keys().collect();
-        known.extend(leases.iter().flat_map(|lease| &lease.pipeline.members).map(|member| member.id));
+        known.extend(
+            leases.iter().flat_map(|lease| &lease.pipeline.members).map(|member| member.id),
+        );
         for command in self.0.kept().chain(self.0.lost().readable) {
             if let Ok(Command::RegisterDatanode(command)) = Command::decode(command) {
                 known.insert(command.datanode.id);
@@ -105,7 +109,8 @@ impl StoppedScm {
     /// Returns a number that no container and no lease has reached.
     fn last_number(&self, leases: &[Lease]) -> Result<u64, StoreError> {
         let view = self.0.view()?;
-        let of_rows = [meta::LAST_CONTAINER, meta::LAST_LEASE].map(|name| load::<u64>(&view, META, name));
+        let of_rows =
+            [meta::LAST_CONTAINER, meta::LAST_LEASE].map(|name| load::<u64>(&view, META, name));
         let known = leases.iter().map(|lease| lease.container.0.max(lease.id.0)).max().unwrap_or(0);
         let mut last = known;
         for found in of_rows {

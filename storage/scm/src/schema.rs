@@ -1,6 +1,7 @@
 //! Tables, row keys and rows of SCM's state. They are a stored format, see docs/formats/scm.md.
 //!
-//! Rows are MessagePack arrays. Fields are only ever appended, with `#[serde(default)]`. Row keys are big-endian.
+//! Rows are MessagePack arrays. Fields are only ever appended, with `#[serde(default)]`. Row keys
+//! are big-endian.
 //!
 //! Not here: what changes them (`state`).
 
@@ -57,7 +58,8 @@ pub(crate) mod meta {
     pub(crate) const DELETION_BATCH: &[u8] = b"deletion_batch";
 }
 
-/// Upper limit of a container's local ids. 2^32 blocks of one chunk are far beyond any container size.
+/// Upper limit of a container's local ids. 2^32 blocks of one chunk are far beyond any container
+/// size.
 pub(crate) const LOCAL_IDS_MAX: u64 = 1 << 32;
 
 /// The state of one replica, as logged.
@@ -99,7 +101,8 @@ pub(crate) struct ContainerRow {
     pub(crate) next_local: LocalId,
     /// The number of the last deletion transaction logged; 0 if none.
     pub(crate) last_deletion: u64,
-    /// All replicas have done the transactions up to this one. One that reports less has only lost its index.
+    /// All replicas have done the transactions up to this one. One that reports less has only lost
+    /// its index.
     pub(crate) purged_deletion: u64,
     pub(crate) replicas: Vec<ReplicaRow>,
     /// When it left OPEN; 0 while it is open.
@@ -179,7 +182,8 @@ pub(crate) struct DeletionRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeletionBatchRow {
     pub(crate) batch: u64,
-    /// Tells two batches with the same number apart, because OM may have made the batch anew after a crash.
+    /// Tells two batches with the same number apart, because OM may have made the batch anew after
+    /// a crash.
     pub(crate) fingerprint: u64,
     /// Number of its commands that are applied.
     pub(crate) parts_done: u32,
@@ -210,7 +214,8 @@ pub(crate) fn deletion_key(container: ContainerId, transaction: u64) -> [u8; 16]
 
 /// The inverse of [`deletion_key`].
 pub(crate) fn parse_deletion_key(row_key: &[u8]) -> Result<(ContainerId, u64), StoreError> {
-    let (container, transaction) = row_key.split_at_checked(8).ok_or_else(|| corrupt(DELETION, row_key))?;
+    let (container, transaction) =
+        row_key.split_at_checked(8).ok_or_else(|| corrupt(DELETION, row_key))?;
     Ok((ContainerId(parse_number(DELETION, container)?), parse_number(DELETION, transaction)?))
 }
 
@@ -311,7 +316,10 @@ pub(crate) fn containers_with_deletions(rows: &impl Rows) -> Result<Vec<Containe
 }
 
 /// Returns the container's row.
-pub(crate) fn container(rows: &impl Rows, id: ContainerId) -> Result<Option<ContainerRow>, StoreError> {
+pub(crate) fn container(
+    rows: &impl Rows,
+    id: ContainerId,
+) -> Result<Option<ContainerRow>, StoreError> {
     load(rows, CONTAINER, &id.to_be_bytes())
 }
 

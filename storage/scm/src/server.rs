@@ -1,13 +1,16 @@
 //! SCM's service: turns calls into commands, proposes them, and answers.
 //!
-//! Every replica answers `GetGroup`. Other calls are answered by the leader alone. The others only name the leader.
+//! Every replica answers `GetGroup`. Other calls are answered by the leader alone. The others only
+//! name the leader.
 //!
 //! Invariants:
-//! * Whatever OM acts on (a lease, a degrade, the acceptance of a deletion) is applied before it is answered.
+//! * Whatever OM acts on (a lease, a degrade, the acceptance of a deletion) is applied before it is
+//!   answered.
 //! * Views that decide an answer to OM or an operator are linearizable.
 //! * A heartbeat needs no quorum, because what it is answered stays true for ever (see `orders`).
 //!
-//! Not here: policy (`prepare`, `replication`), regular work (`leader`), operators (`operator`), effects (`state`).
+//! Not here: policy (`prepare`, `replication`), regular work (`leader`), operators (`operator`),
+//! effects (`state`).
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -17,8 +20,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::service::ScmService;
 use consensus::{
-    BackupInfo, Follower, Group, GroupConfig, Leadership, OpenError, PeerEndpoint, Priority, ProposeError,
-    ReadError, ReadView, RestoreError, SnapshotStream,
+    BackupInfo, Follower, Group, GroupConfig, Leadership, OpenError, PeerEndpoint, Priority,
+    ProposeError, ReadError, ReadView, RestoreError, SnapshotStream,
 };
 use parking_lot::RwLock;
 use platform::task;
@@ -30,9 +33,9 @@ use wire::host::HostPort;
 use wire::ids::ContainerId;
 use wire::limits::CLOCK_SKEW_MS;
 use wire::scm::{
-    ContainerInfo, DegradeContainer, Degraded, GrantLease, Heartbeat, HeartbeatReply, Lease, LeasesSynced,
-    ListRetirable, LocateContainers, LogDeletions, RegisterDatanode, Registered, RetireContainer, ScmReply,
-    ScmRequest, SyncLeases,
+    ContainerInfo, DegradeContainer, Degraded, GrantLease, Heartbeat, HeartbeatReply, Lease,
+    LeasesSynced, ListRetirable, LocateContainers, LogDeletions, RegisterDatanode, Registered,
+    RetireContainer, ScmReply, ScmRequest, SyncLeases,
 };
 use wire::status::{Failure, Status};
 
@@ -47,7 +50,8 @@ use crate::schema::{DATANODE, DatanodeRow, DiskRow, META, load, meta};
 use crate::state::{Reply, ScmState, locate};
 use crate::status::{self, ScmStatus};
 
-/// Maximum number of attempts to grant a lease. One fails if its container is closed before it is applied.
+/// Maximum number of attempts to grant a lease. One fails if its container is closed before it is
+/// applied.
 const GRANT_ATTEMPTS: usize = 3;
 
 /// One replica of the Storage Container Manager (SCM).
@@ -94,7 +98,10 @@ impl Scm {
     ///
     /// # Errors
     /// Says what the operator can do.
-    pub async fn open_with(config: ScmConfig, clock: Arc<dyn Clock>) -> Result<Arc<Self>, ScmError> {
+    pub async fn open_with(
+        config: ScmConfig,
+        clock: Arc<dyn Clock>,
+    ) -> Result<Arc<Self>, ScmError> {
         check(&config)?;
         let group_config = group_config(&config)?;
         let opened = task::spawn_blocking(move || Group::open(group_config, ScmState)).await;
@@ -122,8 +129,8 @@ impl Scm {
         Arc::new(self.group.clone())
     }
 
-    /// Resolves when this replica leads and has applied an entry of its term. A sole voter does so after its replay, a
-    /// replica of several perhaps never.
+    /// Resolves when this replica leads and has applied an entry of its term. A sole voter does so
+    /// after its replay, a replica of several perhaps never.
     ///
     /// # Errors
     /// If it has stopped.
@@ -135,7 +142,8 @@ impl Scm {
         }
     }
 
-    /// Stops the worker and closes the group after a durable checkpoint. Calls under way end with a failure.
+    /// Stops the worker and closes the group after a durable checkpoint. Calls under way end with a
+    /// failure.
     pub async fn shutdown(&self) {
         self.follower.stop().await;
         self.group.shutdown().await;
@@ -157,7 +165,11 @@ impl Scm {
     ///
     /// # Errors
     /// If the state cannot be read.
-    pub fn containers(&self, after: ContainerId, limit: usize) -> Result<Vec<ContainerInfo>, Failure> {
+    pub fn containers(
+        &self,
+        after: ContainerId,
+        limit: usize,
+    ) -> Result<Vec<ContainerInfo>, Failure> {
         status::containers(&self.view()?, after, limit).map_err(|error| store_failure(&error))
     }
 
@@ -205,10 +217,15 @@ impl Scm {
                 let close = self.decide(leader, &view, |scene| Ok(scene.close(grant.close)))?;
                 self.propose(close, Priority::Freeing).await?;
             }
-            let reply = self.propose(Command::GrantLease(grant.command), Priority::Ordinary).await?;
+            let reply =
+                self.propose(Command::GrantLease(grant.command), Priority::Ordinary).await?;
             if let Reply::Lease(lease) = reply {
                 metrics::lease_granted();
-                tracing::debug!(lease = lease.id.0, container = lease.container.0, "granted a lease");
+                tracing::debug!(
+                    lease = lease.id.0,
+                    container = lease.container.0,
+                    "granted a lease"
+                );
                 return Ok(*lease);
             }
             if !grant.awaited.is_empty() {
@@ -220,7 +237,11 @@ impl Scm {
         Err(Failure::new(Status::Retry, "containers close faster than they are granted"))
     }
 
-    async fn sync_leases(&self, leader: &Leader, request: SyncLeases) -> Result<LeasesSynced, Failure> {
+    async fn sync_leases(
+        &self,
+        leader: &Leader,
+        request: SyncLeases,
+    ) -> Result<LeasesSynced, Failure> {
         for command in cut_returns(&request.ended) {
             self.propose(command, Priority::Freeing).await?;
         }
@@ -246,7 +267,10 @@ impl Scm {
         Ok(())
     }
 
-    async fn locate_containers(&self, request: LocateContainers) -> Result<Vec<ContainerLocation>, Failure> {
+    async fn locate_containers(
+        &self,
+        request: LocateContainers,
+    ) -> Result<Vec<ContainerLocation>, Failure> {
         let view = self.read().await?;
         let mut locations = Vec::new();
         for id in request.containers {
@@ -270,12 +294,18 @@ impl Scm {
         }
         let now_ms = self.clock.now_ms();
         let command = command::DegradeContainer { container, generation, acknowledged, now_ms };
-        let degraded = match self.propose(Command::DegradeContainer(command), Priority::Freeing).await? {
-            Reply::Degraded(degraded) => degraded,
-            _ => Degraded::Refused,
-        };
+        let degraded =
+            match self.propose(Command::DegradeContainer(command), Priority::Freeing).await? {
+                Reply::Degraded(degraded) => degraded,
+                _ => Degraded::Refused,
+            };
         metrics::degraded(degraded == Degraded::Accepted);
-        tracing::info!(container = container.0, ?failed, ?degraded, "a writer leaves out datanodes");
+        tracing::info!(
+            container = container.0,
+            ?failed,
+            ?degraded,
+            "a writer leaves out datanodes"
+        );
         Ok(degraded)
     }
 
@@ -283,7 +313,9 @@ impl Scm {
         let id = request.container;
         let command = Command::RetireContainer(command::RetireContainer { container: id });
         match self.propose(command, Priority::Freeing).await? {
-            Reply::Refused(why) => Err(Failure::new(Status::Retry, format!("container {id} stays: {why}"))),
+            Reply::Refused(why) => {
+                Err(Failure::new(Status::Retry, format!("container {id} stays: {why}")))
+            }
             _ => Ok(()),
         }
     }
@@ -306,15 +338,15 @@ impl Scm {
         if request.cluster != self.config.cluster {
             let (theirs, ours) = (request.cluster, self.config.cluster);
             let message = format!(
-                "datanode {id} is of cluster {theirs}, this is {ours}: give it the configuration of this cluster and \
-                 empty disks"
+                "datanode {id} is of cluster {theirs}, this is {ours}: give it the configuration \
+                 of this cluster and empty disks"
             );
             return Err(Failure::new(Status::Invalid, message));
         }
         if let Some(off_ms) = self.clock_off_ms(request.now_ms) {
             let message = format!(
-                "the clock of datanode {id} is {} s from that of the container manager: set both by NTP, then it \
-                 registers by itself",
+                "the clock of datanode {id} is {} s from that of the container manager: set both \
+                 by NTP, then it registers by itself",
                 off_ms / 1000
             );
             return Err(Failure::new(Status::Invalid, message));
@@ -367,8 +399,9 @@ impl Scm {
         })
     }
 
-    /// Refuses a second process with the same datanode id, because SCM could not tell the two apart. The one that sends
-    /// heartbeats stays. The newcomer is refused until the other has been silent for a while.
+    /// Refuses a second process with the same datanode id, because SCM could not tell the two
+    /// apart. The one that sends heartbeats stays. The newcomer is refused until the other has been
+    /// silent for a while.
     fn check_sole_life(&self, leader: &Leader, request: &RegisterDatanode) -> Result<(), Failure> {
         let id = request.datanode.id;
         let fleet = leader.fleet.lock();
@@ -382,28 +415,35 @@ impl Scm {
             address.as_ref().map_or("its own process".to_owned(), HostPort::to_string)
         };
         let message = format!(
-            "datanode {id} lives at {}: another one with its id wants in from {}. Stop one of the two; if disks were \
-             copied, wipe the copy. If it has moved, this passes as soon as the former is silent",
+            "datanode {id} lives at {}: another one with its id wants in from {}. Stop one of \
+             the two; if disks were copied, wipe the copy. If it has moved, this passes as soon \
+             as the former is silent",
             at(&node.address.address),
             at(&request.datanode.address),
         );
         Err(Failure::new(Status::Invalid, message))
     }
 
-    /// Returns how far a clock is from ours, if that is too far. A time of 0 means that none was sent.
+    /// Returns how far a clock is from ours, if that is too far. A time of 0 means that none was
+    /// sent.
     fn clock_off_ms(&self, their_ms: UnixMs) -> Option<u64> {
         let off_ms = their_ms.abs_diff(self.clock.now_ms());
         (their_ms != 0 && off_ms > CLOCK_SKEW_MS).then_some(off_ms)
     }
 
-    async fn heartbeat(&self, leader: &Leader, request: Heartbeat) -> Result<HeartbeatReply, Failure> {
+    async fn heartbeat(
+        &self,
+        leader: &Leader,
+        request: Heartbeat,
+    ) -> Result<HeartbeatReply, Failure> {
         metrics::heartbeat();
         let id = request.datanode;
         let off_ms = self.clock_off_ms(request.now_ms);
         if let Some(off_ms) = off_ms {
             tracing::warn!(datanode = %id, off_ms, "the clock of a datanode is off: it gets no new writes; set it by NTP");
         }
-        let named: BTreeSet<ContainerId> = request.replicas.iter().map(|report| report.container).collect();
+        let named: BTreeSet<ContainerId> =
+            request.replicas.iter().map(|report| report.container).collect();
         let news = News {
             incarnation: request.incarnation,
             disks: request.disks,
@@ -413,7 +453,11 @@ impl Scm {
         };
         let is_known = leader.fleet.lock().heartbeat(id, news, self.clock.steady_ns());
         if !is_known {
-            return Ok(HeartbeatReply { register_again: true, token_keys: Vec::new(), commands: Vec::new() });
+            return Ok(HeartbeatReply {
+                register_again: true,
+                token_keys: Vec::new(),
+                commands: Vec::new(),
+            });
         }
         if !named.is_empty() {
             self.attend(leader, Some(named)).await?;
@@ -438,7 +482,11 @@ impl Scm {
         })
     }
 
-    pub(crate) async fn propose(&self, command: Command, priority: Priority) -> Result<Reply, Failure> {
+    pub(crate) async fn propose(
+        &self,
+        command: Command,
+        priority: Priority,
+    ) -> Result<Reply, Failure> {
         let bytes = Bytes::from(command.encode());
         self.group.propose_with(bytes, priority).await.map_err(|error| match error {
             ProposeError::NotLeader { hint } => self.not_leader(hint),
@@ -454,7 +502,8 @@ impl ScmService for Scm {
         use ScmRequest as Q;
         if let Q::GetGroup(_) = request {
             let info = self.group.info();
-            // A replica that was removed, or waits to be added, knows nothing of the group. Callers must ask others.
+            // A replica that was removed, or waits to be added, knows nothing of the group. Callers
+            // must ask others.
             if !info.is_of_a_member() {
                 self.leading()?;
             }
@@ -466,22 +515,36 @@ impl ScmService for Scm {
             Q::GrantLease(request) => self.grant_lease(leader, request).await.map(A::GrantLease),
             Q::SyncLeases(request) => self.sync_leases(leader, request).await.map(A::SyncLeases),
             Q::LogDeletions(request) => self.log_deletions(request).await.map(A::LogDeletions),
-            Q::LocateContainers(request) => self.locate_containers(request).await.map(A::LocateContainers),
+            Q::LocateContainers(request) => {
+                self.locate_containers(request).await.map(A::LocateContainers)
+            }
             Q::DegradeContainer(request) => {
                 self.degrade_container(leader, request).await.map(A::DegradeContainer)
             }
-            Q::RetireContainer(request) => self.retire_container(request).await.map(A::RetireContainer),
-            Q::ListRetirable(request) => self.list_retirable(leader, request).await.map(A::ListRetirable),
+            Q::RetireContainer(request) => {
+                self.retire_container(request).await.map(A::RetireContainer)
+            }
+            Q::ListRetirable(request) => {
+                self.list_retirable(leader, request).await.map(A::ListRetirable)
+            }
             Q::RegisterDatanode(request) => {
                 self.register_datanode(leader, request).await.map(A::RegisterDatanode)
             }
             Q::Heartbeat(request) => self.heartbeat(leader, request).await.map(A::Heartbeat),
             Q::ListDatanodes(_) => self.list_datanodes(leader).await.map(A::ListDatanodes),
             Q::SetDatanode(request) => self.set_datanode(leader, request).await.map(A::SetDatanode),
-            Q::ListContainers(request) => self.list_containers(leader, request).await.map(A::ListContainers),
-            Q::GetContainers(request) => self.get_containers(leader, request).await.map(A::GetContainers),
-            Q::CloseContainer(request) => self.close_container(leader, request).await.map(A::CloseContainer),
-            Q::RaiseReplication(request) => self.raise_replication(request).await.map(A::RaiseReplication),
+            Q::ListContainers(request) => {
+                self.list_containers(leader, request).await.map(A::ListContainers)
+            }
+            Q::GetContainers(request) => {
+                self.get_containers(leader, request).await.map(A::GetContainers)
+            }
+            Q::CloseContainer(request) => {
+                self.close_container(leader, request).await.map(A::CloseContainer)
+            }
+            Q::RaiseReplication(request) => {
+                self.raise_replication(request).await.map(A::RaiseReplication)
+            }
             Q::ListPipelines(_) => self.list_pipelines().await.map(A::ListPipelines),
             Q::GetRepair(_) => self.get_repair(leader).await.map(A::GetRepair),
             Q::GetScmOverview(_) => self.get_overview(leader).await.map(A::GetScmOverview),
@@ -514,7 +577,9 @@ fn check(config: &ScmConfig) -> Result<(), ScmError> {
         return Err(ScmError::Config("a container must hold some bytes"));
     }
     if config.open_containers == 0 || config.open_containers_max < config.open_containers {
-        return Err(ScmError::Config("open_containers must be at least 1 and at most open_containers_max"));
+        return Err(ScmError::Config(
+            "open_containers must be at least 1 and at most open_containers_max",
+        ));
     }
     if config.heartbeat_interval_ms == 0 || config.token_key_rotation_ms == 0 {
         return Err(ScmError::Config("intervals must not be 0"));

@@ -13,11 +13,12 @@ use crate::fleet::{Fleet, Liveness};
 use crate::placement::awaited;
 use crate::prepare::Scene;
 use crate::schema::{
-    CONTAINER, ContainerRow, DATANODE, DELETION, DatanodeRow, LEASE, OperationalState, parse_datanode,
-    parse_number, scan,
+    CONTAINER, ContainerRow, DATANODE, DELETION, DatanodeRow, LEASE, OperationalState,
+    parse_datanode, parse_number, scan,
 };
 
-/// If a container uses less than one part in this many of its size, OM should check whether it is empty.
+/// If a container uses less than one part in this many of its size, OM should check whether it is
+/// empty.
 const RETIRABLE_SHARE: u64 = 64;
 
 /// A summary of SCM. It counts by a scan of the rows, so it is for operators and not for hot paths.
@@ -129,8 +130,8 @@ pub(crate) fn datanodes(
     Ok(datanodes)
 }
 
-/// Returns containers after `after` that OM may find empty: CLOSED ones whose reports show few bytes in use, and those
-/// that are only on forgotten datanodes, which will never report.
+/// Returns containers after `after` that OM may find empty: CLOSED ones whose reports show few
+/// bytes in use, and those that are only on forgotten datanodes, which will never report.
 pub(crate) fn retirable<R: Rows>(
     scene: &Scene<'_, R>,
     after: ContainerId,

@@ -1,8 +1,9 @@
 //! The documentation as web pages, at `/docs/`. Nobody needs to sign in for it.
 //!
-//! The pages are the Markdown files under docs/, which `build.rs` puts into the program. A page has the address of its file
-//! without `.md`, so a relative link means the same in both places. docs/README.md is the first page, and its lists are the
-//! navigation. Each section of docs/error-codes.md is also a page of its own, `errors/CODE`.
+//! The pages are the Markdown files under docs/, which `build.rs` puts into the program. A page has
+//! the address of its file without `.md`, so a relative link means the same in both places.
+//! docs/README.md is the first page, and its lists are the navigation. Each section of
+//! docs/error-codes.md is also a page of its own, `errors/CODE`.
 //!
 //! * `render`: Markdown as HTML.
 //! * `search`: finds sections. The server does it, so the pages need no script.
@@ -27,8 +28,8 @@ use serde::Deserialize;
 use render::{escape, link};
 
 /// Nothing but the pages' own style: no scripts, nothing from other servers.
-const POLICY: &str = "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; \
-    frame-ancestors 'none'";
+const POLICY: &str = "default-src 'none'; style-src 'self'; img-src 'self'; form-action 'self'; \
+                      base-uri 'none'; frame-ancestors 'none'";
 /// The Markdown files by their names without `.md`.
 static FILES: &[(&str, &str)] = &include!(concat!(env!("OUT_DIR"), "/docs.rs"));
 /// The file with the first page and the navigation.
@@ -66,7 +67,8 @@ pub(crate) fn answer(head: &Parts) -> Option<Response> {
     let (status, content_type, text) = if name == "style.css" {
         (StatusCode::OK, "text/css; charset=utf-8", include_str!("style.css").to_owned())
     } else {
-        let query = Query::try_from_uri(&head.uri).map_or_else(|_| String::new(), |Query(Search { q })| q);
+        let query =
+            Query::try_from_uri(&head.uri).map_or_else(|_| String::new(), |Query(Search { q })| q);
         let page = page(name, &query);
         (page.status, "text/html; charset=utf-8", framed(name, &page, &query))
     };
@@ -95,7 +97,11 @@ fn page(name: &str, query: &str) -> Page {
     let up = up(name);
     let name = name.strip_suffix(".md").unwrap_or(name);
     if name == "search" {
-        return Page { status: StatusCode::OK, title: "Search".to_owned(), body: search::results(query) };
+        return Page {
+            status: StatusCode::OK,
+            title: "Search".to_owned(),
+            body: search::results(query),
+        };
     }
     if let Some(text) = file(if name.is_empty() { FIRST } else { name }) {
         return Page {
@@ -117,7 +123,8 @@ fn page(name: &str, query: &str) -> Page {
         return Page { status: StatusCode::OK, title: "Contents".to_owned(), body };
     }
     let body = format!(
-        "<h1>There is no such page</h1>\n<p>Search for it, or begin at the <a href=\"{}\">first page</a>.</p>\n",
+        "<h1>There is no such page</h1>\n<p>Search for it, or begin at the <a href=\"{}\">first \
+         page</a>.</p>\n",
         link(&up, "")
     );
     Page { status: StatusCode::NOT_FOUND, title: "Not found".to_owned(), body }
@@ -144,8 +151,12 @@ fn folder(name: &str, up: &str) -> Option<String> {
     files.peek()?;
     let mut body = format!("<h1>{}</h1>\n<ul>\n", escape(name));
     for (file, text) in files {
-        let _ =
-            writeln!(body, "<li><a href=\"{}\">{}</a></li>", link(up, file), escape(&render::title(text)));
+        let _ = writeln!(
+            body,
+            "<li><a href=\"{}\">{}</a></li>",
+            link(up, file),
+            escape(&render::title(text))
+        );
     }
     body.push_str("</ul>\n");
     Some(body)
@@ -165,10 +176,15 @@ fn framed(name: &str, page: &Page, query: &str) -> String {
         let _ = match entry {
             render::Entry::Group(name) => writeln!(navigation, "<h2>{}</h2>", escape(&name)),
             render::Entry::Page { name: title, address } => {
-                let is_open =
-                    address == open || !address.is_empty() && open.starts_with(&format!("{address}/"));
+                let is_open = address == open
+                    || !address.is_empty() && open.starts_with(&format!("{address}/"));
                 let mark = if is_open { " aria-current=\"page\"" } else { "" };
-                writeln!(navigation, "<a href=\"{}\"{mark}>{}</a>", link(&up, &address), escape(&title))
+                writeln!(
+                    navigation,
+                    "<a href=\"{}\"{mark}>{}</a>",
+                    link(&up, &address),
+                    escape(&title)
+                )
             }
         };
     }
@@ -220,8 +236,9 @@ mod tests {
 
     /// Returns all pages by their addresses.
     fn pages() -> BTreeMap<String, String> {
-        let files =
-            FILES.iter().map(|(name, _)| if *name == FIRST { String::new() } else { (*name).to_owned() });
+        let files = FILES
+            .iter()
+            .map(|(name, _)| if *name == FIRST { String::new() } else { (*name).to_owned() });
         let codes = codes().map(|(code, _)| format!("{CODE_PAGES}{code}"));
         let folders = ["design", "formats"].map(str::to_owned);
         let all = files.chain(codes).chain(folders);
@@ -253,7 +270,10 @@ mod tests {
         let pages = pages();
         for (name, html) in &pages {
             for to in html.split(" href=\"").skip(1).map(|rest| rest.split('"').next().unwrap()) {
-                if to.starts_with("http") || to.ends_with(".svg") || to == format!("{}../", up(name)) {
+                if to.starts_with("http")
+                    || to.ends_with(".svg")
+                    || to == format!("{}../", up(name))
+                {
                     continue;
                 }
                 let (to, anchor) = to.split_once('#').unwrap_or((to, ""));
@@ -274,7 +294,8 @@ mod tests {
         for (name, text) in FILES {
             let folder = docs.join(name).parent().unwrap().to_owned();
             for to in render::links(text) {
-                let is_elsewhere = to.contains("://") || to.starts_with("mailto:") || to.starts_with('#');
+                let is_elsewhere =
+                    to.contains("://") || to.starts_with("mailto:") || to.starts_with('#');
                 let path = folder.join(to.split('#').next().unwrap());
                 assert!(is_elsewhere || path.exists(), "docs/{name}.md links to {to}");
             }
@@ -285,9 +306,9 @@ mod tests {
     fn the_first_page_lists_every_page() {
         let navigation = render::navigation(file(FIRST).unwrap());
         let listed = |name: &str| {
-            navigation
-                .iter()
-                .any(|entry| matches!(entry, render::Entry::Page { address, .. } if address == name))
+            navigation.iter().any(
+                |entry| matches!(entry, render::Entry::Page { address, .. } if address == name),
+            )
         };
         for (name, _) in FILES {
             let name = name.split('/').next().unwrap();
@@ -297,9 +318,13 @@ mod tests {
 
     #[test]
     fn a_proxy_may_serve_the_pages_under_any_path() {
-        for path in
-            ["/docs/operations", "/store/docs/operations.md", "/docs/", "/docs/design/", "/docs/style.css"]
-        {
+        for path in [
+            "/docs/operations",
+            "/store/docs/operations.md",
+            "/docs/",
+            "/docs/design/",
+            "/docs/style.css",
+        ] {
             assert_eq!(get(path).unwrap().status(), StatusCode::OK, "{path}");
         }
         assert_eq!(get("/store/docs").unwrap().headers()[LOCATION], "docs/");
@@ -311,7 +336,10 @@ mod tests {
     fn what_a_stranger_searches_is_text() {
         let query = "\"><script>alert(1)</script>";
         let html = framed("search", &page("search", query), query);
-        assert!(html.contains("value=\"&quot;&gt;&lt;script&gt;") && !html.contains("<script"), "{html}");
+        assert!(
+            html.contains("value=\"&quot;&gt;&lt;script&gt;") && !html.contains("<script"),
+            "{html}"
+        );
         let html = framed("<script>", &page("<script>", ""), "");
         assert!(!html.contains("<script"), "{html}");
     }

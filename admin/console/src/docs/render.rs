@@ -48,17 +48,23 @@ pub(super) struct Section {
     pub(super) text: String,
 }
 
-/// Returns the sections of a file as plain text. The first one has no heading if the file begins with text.
+/// Returns the sections of a file as plain text. The first one has no heading if the file begins
+/// with text.
 pub(super) fn sections(markdown: &str) -> Vec<Section> {
     let mut anchors = Anchors::default();
-    let mut sections = vec![Section { heading: String::new(), anchor: String::new(), text: String::new() }];
+    let mut sections =
+        vec![Section { heading: String::new(), anchor: String::new(), text: String::new() }];
     let mut is_heading = false;
     for event in parse(markdown) {
         let section = sections.last_mut().expect("the first section stays");
         match event {
             Event::Start(Tag::Heading { .. }) => {
                 is_heading = true;
-                sections.push(Section { heading: String::new(), anchor: String::new(), text: String::new() });
+                sections.push(Section {
+                    heading: String::new(),
+                    anchor: String::new(),
+                    text: String::new(),
+                });
             }
             Event::End(TagEnd::Heading(_)) => {
                 is_heading = false;
@@ -67,7 +73,9 @@ pub(super) fn sections(markdown: &str) -> Vec<Section> {
             Event::Text(text) | Event::Code(text) if is_heading => section.heading.push_str(&text),
             Event::Text(text) | Event::Code(text) => section.text.push_str(&text),
             Event::SoftBreak
-            | Event::End(TagEnd::Paragraph | TagEnd::Item | TagEnd::TableCell | TagEnd::CodeBlock) => {
+            | Event::End(
+                TagEnd::Paragraph | TagEnd::Item | TagEnd::TableCell | TagEnd::CodeBlock,
+            ) => {
                 section.text.push(' ');
             }
             _ => {}
@@ -82,8 +90,9 @@ struct Anchors(HashMap<String, usize>);
 
 impl Anchors {
     fn next(&mut self, heading: &str) -> String {
-        let kept =
-            heading.chars().filter(|character| character.is_alphanumeric() || " -_".contains(*character));
+        let kept = heading
+            .chars()
+            .filter(|character| character.is_alphanumeric() || " -_".contains(*character));
         let name = kept.collect::<String>().to_lowercase().replace(' ', "-");
         let count = self.0.entry(name.clone()).or_default();
         *count += 1;
@@ -101,7 +110,8 @@ pub(super) fn navigation(first: &str) -> Vec<Entry> {
                 open = Some(Entry::Group(String::new()))
             }
             Event::Start(Tag::Link { dest_url, .. }) => {
-                open = address(FIRST, &dest_url).map(|address| Entry::Page { name: String::new(), address });
+                open = address(FIRST, &dest_url)
+                    .map(|address| Entry::Page { name: String::new(), address });
             }
             Event::Text(text) => {
                 if let Some(Entry::Group(name) | Entry::Page { name, .. }) = &mut open {
@@ -125,7 +135,8 @@ pub(super) fn links(text: &str) -> Vec<String> {
     parse(text).filter_map(target).collect()
 }
 
-/// Returns the address of the page that a relative link in the file `from` means. `None` if it leads out of docs/.
+/// Returns the address of the page that a relative link in the file `from` means. `None` if it
+/// leads out of docs/.
 fn address(from: &str, to: &str) -> Option<String> {
     if to.contains(':') {
         return None;
@@ -142,8 +153,9 @@ fn address(from: &str, to: &str) -> Option<String> {
         }
     }
     let joined = steps.join("/");
-    let (path, anchor) =
-        joined.split_once('#').map_or((joined.as_str(), None), |(path, anchor)| (path, Some(anchor)));
+    let (path, anchor) = joined
+        .split_once('#')
+        .map_or((joined.as_str(), None), |(path, anchor)| (path, Some(anchor)));
     let path = path.strip_suffix(".md").unwrap_or(path);
     let path = if path == FIRST { "" } else { path };
     Some(anchor.map_or_else(|| path.to_owned(), |anchor| format!("{path}#{anchor}")))
@@ -163,7 +175,12 @@ pub(super) fn html(from: &str, markdown: &str, up: &str) -> String {
             Event::Start(Tag::Heading { level, .. }) => {
                 anchor = anchors.next().unwrap_or_default();
                 let id = Some(CowStr::from(anchor.clone()));
-                events.push(Event::Start(Tag::Heading { level, id, classes: Vec::new(), attrs: Vec::new() }));
+                events.push(Event::Start(Tag::Heading {
+                    level,
+                    id,
+                    classes: Vec::new(),
+                    attrs: Vec::new(),
+                }));
             }
             Event::End(TagEnd::Heading(level)) => {
                 if level != HeadingLevel::H1 {
@@ -190,7 +207,9 @@ pub(super) fn html(from: &str, markdown: &str, up: &str) -> String {
             // The program has no pictures.
             Event::Start(Tag::Image { .. }) | Event::End(TagEnd::Image) => {}
             // What is wider than a phone scrolls by itself, also by keyboard.
-            Event::Start(Tag::Table(_)) => events.extend([raw("<div class=\"wide\" tabindex=\"0\">"), event]),
+            Event::Start(Tag::Table(_)) => {
+                events.extend([raw("<div class=\"wide\" tabindex=\"0\">"), event])
+            }
             Event::End(TagEnd::Table) => events.extend([event, raw("</div>\n")]),
             Event::Start(Tag::CodeBlock(_)) => events.push(raw("<pre tabindex=\"0\"><code>")),
             Event::End(TagEnd::CodeBlock) => events.push(raw("</code></pre>\n")),
@@ -208,7 +227,8 @@ mod tests {
 
     #[test]
     fn html_in_markdown_is_text() {
-        let text = "a <b onclick=x>b</b>\n\n<script>alert(1)</script>\n\n```<i>\n</code><script>\n```\n\n# <i>h</i>\n";
+        let text = "a <b onclick=x>b</b>\n\n<script>alert(1)</script>\n\n```<i>\n</code>\
+                    <script>\n```\n\n# <i>h</i>\n";
         let html = html("x", text, "");
         for tag in ["<b", "<script", "<i>"] {
             assert!(!html.contains(tag), "{html}");
@@ -229,8 +249,10 @@ mod tests {
 
     #[test]
     fn headings_are_named_as_on_github() {
-        let anchors: Vec<_> =
-            sections("# A `b`, c!\n## d-e_f\n# a b c").into_iter().map(|section| section.anchor).collect();
+        let anchors: Vec<_> = sections("# A `b`, c!\n## d-e_f\n# a b c")
+            .into_iter()
+            .map(|section| section.anchor)
+            .collect();
         assert_eq!(anchors, ["", "a-b-c", "d-e_f", "a-b-c-1"]);
     }
 }

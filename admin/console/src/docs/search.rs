@@ -36,7 +36,14 @@ static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
                 _ => format!("{name}#{anchor}"),
             };
             let words = format!("{page} {heading} {text}").to_ascii_lowercase();
-            Section { address, page: page.clone(), heading, text, words, is_for_users: !name.contains('/') }
+            Section {
+                address,
+                page: page.clone(),
+                heading,
+                text,
+                words,
+                is_for_users: !name.contains('/'),
+            }
         })
     });
     sections.filter(|section| !section.text.trim().is_empty()).collect()
@@ -85,13 +92,17 @@ pub(super) fn results(query: &str) -> String {
 fn excerpt(text: &str, query: &str) -> String {
     let lower = text.to_ascii_lowercase();
     let query = query.to_ascii_lowercase();
-    let (at, length) =
-        query.split_whitespace().find_map(|word| Some((lower.find(word)?, word.len()))).unwrap_or((0, 0));
+    let (at, length) = query
+        .split_whitespace()
+        .find_map(|word| Some((lower.find(word)?, word.len())))
+        .unwrap_or((0, 0));
     let is_blank = |at: &usize| text.as_bytes()[*at] == b' ';
     let start = (0..at.saturating_sub(CONTEXT_BYTES)).rev().find(is_blank).unwrap_or(0);
     let end = (at + length + CONTEXT_BYTES..text.len()).find(is_blank).unwrap_or(text.len());
-    let (before, after) = (if start > 0 { "... " } else { "" }, if end < text.len() { " ..." } else { "" });
-    let [head, word, tail] = [&text[start..at], &text[at..at + length], &text[at + length..end]].map(escape);
+    let (before, after) =
+        (if start > 0 { "... " } else { "" }, if end < text.len() { " ..." } else { "" });
+    let [head, word, tail] =
+        [&text[start..at], &text[at..at + length], &text[at + length..end]].map(escape);
     format!("{before}{head}<mark>{word}</mark>{tail}{after}")
 }
 

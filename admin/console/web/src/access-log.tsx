@@ -9,7 +9,10 @@ import { type Policy, type Rules, list, rulesOf } from "./rules";
 import { Choice, Field, Form, Setting, element, read, text, useLoaded, write } from "./setting";
 
 const SERVICE = "logging.s3.amazonaws.com";
-const FORMATS = { simple: "by their time", partitioned: "in folders for owner, region, bucket and day" };
+const FORMATS = {
+  simple: "by their time",
+  partitioned: "in folders for owner, region, bucket and day",
+};
 
 /** Returns whether the rules of a bucket let the service for access logs store all objects of this ARN, which ends with `*`, for
  * requests to the bucket `source`. */
@@ -17,13 +20,24 @@ function isPermitted({ policy, grants }: Rules, arn: string, source: string): bo
   const { Statement = [] }: Policy = JSON.parse(policy || "{}");
   const permits = [Statement].flat().some(({ Effect, Principal, Action, Resource, Condition }) => {
     const services = typeof Principal === "object" ? list(Principal.Service) : [];
-    const isCovered = list(Resource).some((wanted) => wanted.endsWith("*") && arn.startsWith(wanted.slice(0, -1)));
-    const isAbout = list(Action).some((action) => ["s3:PutObject", "s3:Put*", "s3:*", "*"].includes(action));
+    const isCovered = list(Resource).some(
+      (wanted) => wanted.endsWith("*") && arn.startsWith(wanted.slice(0, -1)),
+    );
+    const isAbout = list(Action).some((action) =>
+      ["s3:PutObject", "s3:Put*", "s3:*", "*"].includes(action),
+    );
     // The usual condition names the bucket whose requests are logged.
-    const isForSource = !Condition || JSON.stringify(Condition).includes(`"arn:aws:s3:::${source}"`);
+    const isForSource =
+      !Condition || JSON.stringify(Condition).includes(`"arn:aws:s3:::${source}"`);
     return Effect === "Allow" && services.includes(SERVICE) && isAbout && isCovered && isForSource;
   });
-  return permits || grants.some(({ who, permission }) => who.endsWith("/s3/LogDelivery") && ["WRITE", "FULL_CONTROL"].includes(permission));
+  return (
+    permits ||
+    grants.some(
+      ({ who, permission }) =>
+        who.endsWith("/s3/LogDelivery") && ["WRITE", "FULL_CONTROL"].includes(permission),
+    )
+  );
 }
 
 const arnOf = (target: string, prefix: string) => `arn:aws:s3:::${target}/${prefix}*`;
@@ -35,11 +49,24 @@ async function permit(target: string, prefix: string, source: string) {
   if (isPermitted(rules, arn, source)) return;
   // A policy without a version stays so: with one, its variables would begin to count.
   const policy: Policy = JSON.parse(rules.policy || '{"Version": "2012-10-17"}');
-  const added = { Effect: "Allow", Principal: { Service: SERVICE }, Action: "s3:PutObject", Resource: arn };
-  await write(target, "policy", JSON.stringify({ ...policy, Statement: [...[policy.Statement ?? []].flat(), added] }));
+  const added = {
+    Effect: "Allow",
+    Principal: { Service: SERVICE },
+    Action: "s3:PutObject",
+    Resource: arn,
+  };
+  await write(
+    target,
+    "policy",
+    JSON.stringify({ ...policy, Statement: [...[policy.Statement ?? []].flat(), added] }),
+  );
 }
 
-type Props = { place: Place; bucket: string; /** Only operators see the latest requests. */ isOperator: boolean };
+type Props = {
+  place: Place;
+  bucket: string;
+  /** Only operators see the latest requests. */ isOperator: boolean;
+};
 
 export function AccessLog({ place, bucket, isOperator }: Props) {
   const loaded = useLoaded(async () => {
@@ -47,7 +74,12 @@ export function AccessLog({ place, bucket, isOperator }: Props) {
     const target = document ? field(document, "TargetBucket") : "";
     const prefix = document ? field(document, "TargetPrefix") : "";
     // Whoever may not see the target's rules is told nothing about them.
-    const isLost = target !== "" && (await rulesOf(target).then((rules) => !isPermitted(rules, arnOf(target, prefix), bucket), () => false));
+    const isLost =
+      target !== "" &&
+      (await rulesOf(target).then(
+        (rules) => !isPermitted(rules, arnOf(target, prefix), bucket),
+        () => false,
+      ));
     return { document, target, prefix, isLost };
   });
   const [isOn, setOn] = useState<boolean>();
@@ -59,12 +91,30 @@ export function AccessLog({ place, bucket, isOperator }: Props) {
   const save = async (fields: FormData) => {
     setRefusal(undefined);
     if (!isShown) return write(bucket, "logging", element("BucketLoggingStatus", ""));
-    const [target, prefix, wanted] = [text(fields, "target"), String(fields.get("prefix")), text(fields, "format")];
+    const [target, prefix, wanted] = [
+      text(fields, "target"),
+      String(fields.get("prefix")),
+      text(fields, "format"),
+    ];
     // Parts that only other clients can change stay.
-    const kept = (name: string) => [...(document?.querySelectorAll(name) ?? [])].map((part) => new XMLSerializer().serializeToString(part)).join("");
-    const keys = wanted === format ? kept("TargetObjectKeyFormat") : `<TargetObjectKeyFormat><${wanted === "simple" ? "Simple" : "Partitioned"}Prefix/></TargetObjectKeyFormat>`;
-    const all = element("TargetBucket", target) + kept("TargetGrants") + element("TargetPrefix", prefix) + keys;
-    await write(bucket, "logging", `<BucketLoggingStatus><LoggingEnabled>${all}</LoggingEnabled></BucketLoggingStatus>`);
+    const kept = (name: string) =>
+      [...(document?.querySelectorAll(name) ?? [])]
+        .map((part) => new XMLSerializer().serializeToString(part))
+        .join("");
+    const keys =
+      wanted === format
+        ? kept("TargetObjectKeyFormat")
+        : `<TargetObjectKeyFormat><${wanted === "simple" ? "Simple" : "Partitioned"}Prefix/></TargetObjectKeyFormat>`;
+    const all =
+      element("TargetBucket", target) +
+      kept("TargetGrants") +
+      element("TargetPrefix", prefix) +
+      keys;
+    await write(
+      bucket,
+      "logging",
+      `<BucketLoggingStatus><LoggingEnabled>${all}</LoggingEnabled></BucketLoggingStatus>`,
+    );
     await permit(target, prefix, bucket).catch(setRefusal);
   };
   const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
@@ -74,27 +124,49 @@ export function AccessLog({ place, bucket, isOperator }: Props) {
         "Off. Requests to this bucket are not written down."
       ) : isLost ? (
         <span class="warning">
-          On, but lost: <Name of={target} /> does not let the service for access logs write there. Saving this setting permits it.
+          On, but lost: <Name of={target} /> does not let the service for access logs write there.
+          Saving this setting permits it.
         </span>
       ) : (
         <>
-          Requests to this bucket are written into <a href={address({ page: "objects", bucket: target, prefix: folder })}>{visible(target + (folder && `/${folder}`))}</a> every few minutes.
+          Requests to this bucket are written into{" "}
+          <a href={address({ page: "objects", bucket: target, prefix: folder })}>
+            {visible(target + (folder && `/${folder}`))}
+          </a>{" "}
+          every few minutes.
         </>
       )}
       {isOperator && (
         <>
           {" "}
-          The latest are under <a href={address({ page: "activity", text: `${bucket}/` })}>Activity</a>.
+          The latest are under{" "}
+          <a href={address({ page: "activity", text: `${bucket}/` })}>Activity</a>.
         </>
       )}
     </>
   );
   return (
-    <Setting place={place} id="log" title="Access log" now={value && now} problem={problem ?? refusal} verb={document ? "Change" : "Write a log"}>
-      <Form place={place} loaded={loaded} part={({ document }) => document} onSave={save} onForget={() => setOn(undefined)}>
+    <Setting
+      place={place}
+      id="log"
+      title="Access log"
+      now={value && now}
+      problem={problem ?? refusal}
+      verb={document ? "Change" : "Write a log"}
+    >
+      <Form
+        place={place}
+        loaded={loaded}
+        part={({ document }) => document}
+        onSave={save}
+        onForget={() => setOn(undefined)}
+      >
         {document && (
           <Field name="Requests to this bucket">
-            <select value={String(isShown)} onChange={(event) => setOn(event.currentTarget.value === "true")}>
+            <select
+              value={String(isShown)}
+              onChange={(event) => setOn(event.currentTarget.value === "true")}
+            >
               <option value="true">are written down</option>
               <option value="false">are not written down</option>
             </select>
@@ -102,12 +174,25 @@ export function AccessLog({ place, bucket, isOperator }: Props) {
         )}
         {isShown && (
           <>
-            <Field name="Into the bucket" about="Another bucket of yours. Saving lets the service for access logs write there.">
-              <input name="target" required list="own-buckets" defaultValue={target} spellcheck={false} />
+            <Field
+              name="Into the bucket"
+              about="Another bucket of yours. Saving lets the service for access logs write there."
+            >
+              <input
+                name="target"
+                required
+                list="own-buckets"
+                defaultValue={target}
+                spellcheck={false}
+              />
             </Field>
             <OwnBuckets />
             <Field name="Under names that begin with" about="A folder ends with /.">
-              <input name="prefix" defaultValue={document ? prefix : `${bucket}/`} spellcheck={false} />
+              <input
+                name="prefix"
+                defaultValue={document ? prefix : `${bucket}/`}
+                spellcheck={false}
+              />
             </Field>
             <Field name="Logs are named">
               <Choice name="format" options={FORMATS} chosen={format} />

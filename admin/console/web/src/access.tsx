@@ -7,13 +7,39 @@ import { count, visible } from "./format";
 import { Name, Problem, Rows } from "./parts";
 import { type Place, address } from "./place";
 import { PolicyEditor } from "./policy";
-import { BLOCKS, type Block, GROUPS, type Grant, PERMISSIONS, type Rules, hasAcls, rulesOf, sentences, verdict } from "./rules";
-import { BucketHead, Choice, Field, Form, type Loaded, Setting, element, text, useLoaded, write } from "./setting";
+import {
+  BLOCKS,
+  type Block,
+  GROUPS,
+  type Grant,
+  PERMISSIONS,
+  type Rules,
+  hasAcls,
+  rulesOf,
+  sentences,
+  verdict,
+} from "./rules";
+import {
+  BucketHead,
+  Choice,
+  Field,
+  Form,
+  type Loaded,
+  Setting,
+  element,
+  text,
+  useLoaded,
+  write,
+} from "./setting";
 
 export function Access({ place, user }: { place: Place; user: Account }) {
   return (
     <div class="page">
-      {place.bucket ? <OfBucket key={place.bucket} place={place} bucket={place.bucket} /> : <OfAll />}
+      {place.bucket ? (
+        <OfBucket key={place.bucket} place={place} bucket={place.bucket} />
+      ) : (
+        <OfAll />
+      )}
       {user.is_operator && <WhoCan key={place.bucket} bucket={place.bucket} />}
       {user.is_operator && <WhyRefused place={place} />}
     </div>
@@ -52,9 +78,14 @@ function Line({ bucket: { name } }: { bucket: Bucket }) {
   useEffect(() => {
     const tell = (rules: Rules) => {
       const all = sentences(name, rules);
-      setFound({ text: verdict(all, rules.owner.name), isOpen: all.some(({ isPublic, ignored }) => isPublic && !ignored) });
+      setFound({
+        text: verdict(all, rules.owner.name),
+        isOpen: all.some(({ isPublic, ignored }) => isPublic && !ignored),
+      });
     };
-    rulesOf(name).then(tell, (error) => setFound({ text: error instanceof Error ? error.message : String(error) }));
+    rulesOf(name).then(tell, (error) =>
+      setFound({ text: error instanceof Error ? error.message : String(error) }),
+    );
   }, []);
   return (
     <tr>
@@ -113,7 +144,13 @@ function OfBucket({ place, bucket }: { place: Place; bucket: string }) {
               ))}
             </tbody>
           </table>
-          <Setting place={place} id="policy" title="Policy" now={rules.policy ? "Its statements are listed above." : "None."} verb={rules.policy ? "Change" : "Write one"}>
+          <Setting
+            place={place}
+            id="policy"
+            title="Policy"
+            now={rules.policy ? "Its statements are listed above." : "None."}
+            verb={rules.policy ? "Change" : "Write one"}
+          >
             <PolicyEditor place={place} bucket={bucket} rules={rules} loaded={loaded} />
           </Setting>
           <PublicAccess place={place} bucket={bucket} rules={rules} loaded={loaded} />
@@ -141,7 +178,9 @@ function PublicAccess({ place, bucket, rules: { block }, loaded }: Props) {
       ? "Blocked. No policy and no grant can let everybody in by mistake."
       : number === 0
         ? "Allowed. Policies and grants can let everybody in."
-        : `Blocked in part: ${BLOCKS.filter((name) => block[name]).map((name) => BLOCKED[name].toLowerCase()).join("; ")}.`;
+        : `Blocked in part: ${BLOCKS.filter((name) => block[name])
+            .map((name) => BLOCKED[name].toLowerCase())
+            .join("; ")}.`;
   const save = async (fields: FormData) => {
     const chosen = Object.fromEntries(BLOCKS.map((name) => [name, fields.has(name)]));
     await write(bucket, "publicAccessBlock", element("PublicAccessBlockConfiguration", chosen));
@@ -163,17 +202,28 @@ function PublicAccess({ place, bucket, rules: { block }, loaded }: Props) {
 
 const OWNERSHIP: Record<string, string> = {
   BucketOwnerEnforced: "The bucket’s owner owns all objects. Grants do not count.",
-  BucketOwnerPreferred: "Whoever stores an object owns it, unless they leave it to the bucket’s owner. Grants count.",
+  BucketOwnerPreferred:
+    "Whoever stores an object owns it, unless they leave it to the bucket’s owner. Grants count.",
   ObjectWriter: "Whoever stores an object owns it, and decides who may read it. Grants count.",
 };
 
 function Owners({ place, bucket, rules, loaded }: Props) {
   const present = rules.ownership || "ObjectWriter";
   const save = async (fields: FormData) => {
-    await write(bucket, "ownershipControls", element("OwnershipControls", { Rule: { ObjectOwnership: text(fields, "ownership") } }));
+    await write(
+      bucket,
+      "ownershipControls",
+      element("OwnershipControls", { Rule: { ObjectOwnership: text(fields, "ownership") } }),
+    );
   };
   return (
-    <Setting place={place} id="owners" title="Owners of objects" now={OWNERSHIP[present]} verb="Change">
+    <Setting
+      place={place}
+      id="owners"
+      title="Owners of objects"
+      now={OWNERSHIP[present]}
+      verb="Change"
+    >
       <Form place={place} loaded={loaded} part={({ ownership }) => ownership} onSave={save}>
         {Object.entries(OWNERSHIP).map(([name, text]) => (
           <label class="row line">
@@ -194,7 +244,11 @@ function Grants({ place, bucket, rules, loaded }: Props) {
   if (!hasAcls(rules)) return null;
   const save = async (fields: FormData) => {
     const who = text(fields, "who") || text(fields, "user");
-    const kind = GROUPS[who] ? "Group" : who.includes("@") ? "AmazonCustomerByEmail" : "CanonicalUser";
+    const kind = GROUPS[who]
+      ? "Group"
+      : who.includes("@")
+        ? "AmazonCustomerByEmail"
+        : "CanonicalUser";
     const added = who ? [{ kind, who, permission: text(fields, "permission") }] : [];
     const kept = rules.grants.filter((grant) => !gone.includes(grant));
     const name = { Group: "URI", AmazonCustomerByEmail: "EmailAddress", CanonicalUser: "ID" };
@@ -205,17 +259,38 @@ function Grants({ place, bucket, rules, loaded }: Props) {
     const body = { Owner: { ID: rules.owner.id }, AccessControlList: { Grant: list } };
     await write(bucket, "acl", element("AccessControlPolicy", body));
   };
-  const told = others.map(({ who, name, permission }) => `${GROUPS[who] ?? visible(name)} may ${PERMISSIONS[permission] ?? permission}.`);
-  const now = told.length ? told.join(" ") : "The bucket itself is granted to nobody. Each object can have grants of its own.";
+  const told = others.map(
+    ({ who, name, permission }) =>
+      `${GROUPS[who] ?? visible(name)} may ${PERMISSIONS[permission] ?? permission}.`,
+  );
+  const now = told.length
+    ? told.join(" ")
+    : "The bucket itself is granted to nobody. Each object can have grants of its own.";
   return (
-    <Setting place={place} id="grants" title="Grants (ACL)" now={<bdi>{now}</bdi>} verb={told.length ? "Change" : "Grant something"}>
-      <Form place={place} loaded={loaded} part={({ grants }) => grants} onSave={save} onForget={() => setGone([])}>
+    <Setting
+      place={place}
+      id="grants"
+      title="Grants (ACL)"
+      now={<bdi>{now}</bdi>}
+      verb={told.length ? "Change" : "Grant something"}
+    >
+      <Form
+        place={place}
+        loaded={loaded}
+        part={({ grants }) => grants}
+        onSave={save}
+        onForget={() => setGone([])}
+      >
         {others.map((grant, index) => (
           <label class="row line">
             <input
               type="checkbox"
               checked={!gone.includes(grant)}
-              onChange={() => setGone(gone.includes(grant) ? gone.filter((other) => other !== grant) : [...gone, grant])}
+              onChange={() =>
+                setGone(
+                  gone.includes(grant) ? gone.filter((other) => other !== grant) : [...gone, grant],
+                )
+              }
             />
             <bdi>{told[index]}</bdi>
           </label>
@@ -231,7 +306,9 @@ function Grants({ place, bucket, rules, loaded }: Props) {
             <Choice name="permission" options={PERMISSIONS} />
           </Field>
         </div>
-        {rules.block.BlockPublicAcls && <p class="warning">This bucket refuses grants to everybody: see Public access.</p>}
+        {rules.block.BlockPublicAcls && (
+          <p class="warning">This bucket refuses grants to everybody: see Public access.</p>
+        )}
         <p class="quiet">A policy can do the same, and is easier to read.</p>
       </Form>
     </Setting>

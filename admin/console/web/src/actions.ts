@@ -1,4 +1,5 @@
-// The actions that a policy can name. The server has the same list in lib/auth/src/action.rs, and its word counts.
+// The actions that a policy can name. The server has the same list in lib/auth/src/action.rs, and
+// its word counts.
 
 const words = (text: string) => text.trim().split(/\s+/);
 
@@ -24,11 +25,17 @@ export const OBJECT_ACTIONS = words(`
   RestoreObject
 `);
 
-/** Returns the actions that a text such as `s3:Get*` names, as the server does. Case does not matter. */
+/**
+ * Returns the actions that a text such as `s3:Get*` names, as the server does. Case does not
+ * matter.
+ */
 export function named(text: string, among = [...BUCKET_ACTIONS, ...OBJECT_ACTIONS]): string[] {
   const wanted = text.toLowerCase();
   if (wanted !== "*" && !wanted.startsWith("s3:")) return [];
-  const pattern = wanted.replace(/[.+^${}()|[\]\\]/g, "\\$&").replaceAll("*", ".*").replaceAll("?", ".");
+  const pattern = wanted
+    .replace(/[.+^${}()|[\]\\]/g, "\\$&")
+    .replaceAll("*", ".*")
+    .replaceAll("?", ".");
   const is = new RegExp(`^${pattern}$`);
   return among.filter((action) => is.test(`s3:${action}`.toLowerCase()));
 }

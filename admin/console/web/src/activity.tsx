@@ -34,7 +34,10 @@ export function Activity({ place }: { place: Place }) {
   const hour = useHistory("hour");
   const day = useHistory("day");
   const shown = hour.value && isYoung(hour.value) ? hour.value : day.value;
-  if (!hour.value || !shown) return <>{hour.problem ? <Problem of={hour.problem} /> : <p class="quiet">Asking the gateways</p>}</>;
+  if (!hour.value || !shown)
+    return (
+      <>{hour.problem ? <Problem of={hour.problem} /> : <p class="quiet">Asking the gateways</p>}</>
+    );
   const { requests, errors, latency, bytes } = charts(shown.period_ms);
   return (
     <div class="page">
@@ -45,11 +48,18 @@ export function Activity({ place }: { place: Place }) {
           No answer from gateway <Name of={gateway} />. Its requests are missing here.
         </p>
       ))}
-      <h2>{isYoung(hour.value) ? `Since the start at ${exact(new Date(hour.value.since_ms)).slice(11, 16)}` : "Last 24 hours"}</h2>
+      <h2>
+        {isYoung(hour.value)
+          ? `Since the start at ${exact(new Date(hour.value.since_ms)).slice(11, 16)}`
+          : "Last 24 hours"}
+      </h2>
       {shown.total.requests > 0 && shown.periods.length > 1 ? (
         <Charts of={[requests, errors, latency, bytes]} periods={shown.periods} />
       ) : (
-        <p class="quiet">Charts of requests, errors, latency and data appear here about 20 seconds after the first request.</p>
+        <p class="quiet">
+          Charts of requests, errors, latency and data appear here about 20 seconds after the first
+          request.
+        </p>
       )}
       <Latest place={place} />
     </div>
@@ -67,13 +77,22 @@ export function summary(hour: History): string {
 function Latest({ place }: { place: Place }) {
   const [isPaused, setPaused] = useState(false);
   const { text = "", status = "", pages = "", request: open } = place;
-  const query = new URLSearchParams({ text, status, max: String(SHOWN_MAX), pages: String(pages !== "") });
+  const query = new URLSearchParams({
+    text,
+    status,
+    max: String(SHOWN_MAX),
+    pages: String(pages !== ""),
+  });
   // What one reads must not move away.
-  const { value, problem } = useFresh<Requests>(`/api/v1/requests?${query}`, isPaused || open ? 0 : REFRESH_MS);
+  const { value, problem } = useFresh<Requests>(
+    `/api/v1/requests?${query}`,
+    isPaused || open ? 0 : REFRESH_MS,
+  );
   const [typed, setTyped] = useState(text);
   useEffect(() => setTyped(text), [text]);
   // Back leaves the page, and does not take back letter by letter.
-  const filter = (changed: Partial<Place>) => location.replace(address({ ...place, ...changed, request: undefined }));
+  const filter = (changed: Partial<Place>) =>
+    location.replace(address({ ...place, ...changed, request: undefined }));
   const requests = value?.requests ?? [];
   return (
     <>
@@ -89,7 +108,11 @@ function Latest({ place }: { place: Place }) {
             filter({ text: value });
           }}
         />
-        <select aria-label="Status" value={status} onChange={(event) => filter({ status: event.currentTarget.value })}>
+        <select
+          aria-label="Status"
+          value={status}
+          onChange={(event) => filter({ status: event.currentTarget.value })}
+        >
           <option value="">Any status</option>
           <option value="4xx">Client errors (4xx)</option>
           <option value="403">Refused (403)</option>
@@ -97,7 +120,11 @@ function Latest({ place }: { place: Place }) {
           <option value="5xx">Server errors (5xx)</option>
         </select>
         <label class="row" title="What this console reads to show its pages">
-          <input type="checkbox" checked={pages !== ""} onChange={(event) => filter({ pages: event.currentTarget.checked ? "yes" : "" })} />
+          <input
+            type="checkbox"
+            checked={pages !== ""}
+            onChange={(event) => filter({ pages: event.currentTarget.checked ? "yes" : "" })}
+          />
           Also those of this console
         </label>
         <button class="plain" aria-pressed={isPaused} onClick={() => setPaused(!isPaused)}>
@@ -120,12 +147,23 @@ function Latest({ place }: { place: Place }) {
           </thead>
           <tbody>
             {requests.map((request) => (
-              <Row key={request.request_id} request={request} isOpen={request.request_id === open} place={place} />
+              <Row
+                key={request.request_id}
+                request={request}
+                isOpen={request.request_id === open}
+                place={place}
+              />
             ))}
           </tbody>
         </table>
       </div>
-      {value && requests.length === 0 && <p class="quiet">{text || status ? "No such request lately." : "No requests yet. They appear here as they are answered."}</p>}
+      {value && requests.length === 0 && (
+        <p class="quiet">
+          {text || status
+            ? "No such request lately."
+            : "No requests yet. They appear here as they are answered."}
+        </p>
+      )}
     </>
   );
 }
@@ -137,15 +175,19 @@ function Row({ request, isOpen, place }: { request: Request; isOpen: boolean; pl
     <>
       <tr aria-selected={isOpen}>
         <td>
-          <a href={address({ ...place, request: isOpen ? undefined : request_id })} title={time} aria-expanded={isOpen}>
+          <a
+            href={address({ ...place, request: isOpen ? undefined : request_id })}
+            title={time}
+            aria-expanded={isOpen}
+          >
             {time.slice(11)}
           </a>
         </td>
-        <td class={status >= 500 ? "bad" : status >= 400 ? "warning" : ""}>
-          {status}
-        </td>
+        <td class={status >= 500 ? "bad" : status >= 400 ? "warning" : ""}>{status}</td>
         <td class="clip">
-          {operation ?? method} <span class="key">{bucket && <Name of={key ? `${bucket}/${key}` : bucket} />}</span> {error && <span class="quiet">{error}</span>}
+          {operation ?? method}{" "}
+          <span class="key">{bucket && <Name of={key ? `${bucket}/${key}` : bucket} />}</span>{" "}
+          {error && <span class="quiet">{error}</span>}
         </td>
         <td>{request.user ? <Name of={request.user} /> : <span class="quiet">anonymous</span>}</td>
         <td class="number">{duration(request.took_us)}</td>
@@ -163,7 +205,16 @@ function Row({ request, isOpen, place }: { request: Request; isOpen: boolean; pl
   );
 }
 
-function Details({ request_id, why, method, bucket, key, access_key, address: client, gateway }: Request) {
+function Details({
+  request_id,
+  why,
+  method,
+  bucket,
+  key,
+  access_key,
+  address: client,
+  gateway,
+}: Request) {
   return (
     <dl>
       {why && <dt>Refused because</dt>}
@@ -179,7 +230,9 @@ function Details({ request_id, why, method, bucket, key, access_key, address: cl
       <dt>Request id</dt>
       <dd class="key">{request_id}</dd>
       <dt>Access key</dt>
-      <dd class="key">{access_key ? <Name of={access_key} /> : "none, or its signature was wrong"}</dd>
+      <dd class="key">
+        {access_key ? <Name of={access_key} /> : "none, or its signature was wrong"}
+      </dd>
       <dt>Client</dt>
       <dd>{client ?? "unknown"}</dd>
       <dt>Answered by</dt>

@@ -3,10 +3,16 @@
 import { exact, visible } from "./format";
 
 const TOKEN_HEADER = "x-ferrozone-console";
-/** Where the session's token is stored. Unlike a cookie, it is hidden from other ports. A proxy may serve a console under each path. */
+/**
+ * Where the session's token is stored. Unlike a cookie, it is hidden from other ports. A proxy may
+ * serve a console under each path.
+ */
 const TOKEN_ITEM = `ferrozone-token ${location.pathname}`;
 
-/** The headers that every request must have. The token is read each time, because another tab may have signed in again. */
+/**
+ * The headers that every request must have. The token is read each time, because another tab may
+ * have signed in again.
+ */
 export function sessionHeaders(): Record<string, string> {
   return { [TOKEN_HEADER]: localStorage.getItem(TOKEN_ITEM) ?? "none" };
 }
@@ -45,9 +51,14 @@ async function call(url: string, init: RequestInit = {}): Promise<Response> {
   } catch (error) {
     if (error instanceof DOMException) throw error;
     const isChange = init.method !== undefined && !["GET", "HEAD"].includes(init.method);
-    throw new Failure(0, "unreachable", `The server does not answer.${isChange ? " Nothing is known of the last change." : ""}`);
+    throw new Failure(
+      0,
+      "unreachable",
+      `The server does not answer.${isChange ? " Nothing is known of the last change." : ""}`,
+    );
   }
-  if (!answer.ok) throw failure(answer.status, await answer.text(), answer.headers.get("x-amz-request-id"));
+  if (!answer.ok)
+    throw failure(answer.status, await answer.text(), answer.headers.get("x-amz-request-id"));
   return answer;
 }
 
@@ -59,24 +70,33 @@ export function failure(status: number, text: string, requestId: string | null):
     ({ code, message } = JSON.parse(text));
   } else if (text.startsWith("<")) {
     const document = xml(text);
-    const detail = field(document, "Detail") || field(document, "ArgumentValue") || field(document, "TagKey");
+    const detail =
+      field(document, "Detail") || field(document, "ArgumentValue") || field(document, "TagKey");
     [code, message] = [field(document, "Code"), field(document, "Message")];
     // The part of a setting that is wrong.
-    if (detail && !message.includes(detail)) message = `${message.replace(/\.$/, "")}: ${visible(detail)}`;
+    if (detail && !message.includes(detail))
+      message = `${message.replace(/\.$/, "")}: ${visible(detail)}`;
   }
   if (code === "no_session" || code === "InvalidAccessKeyId") onSignedOut();
   // The answer to a HEAD has no text.
-  const plain = { 403: "Access Denied", 404: "There is no such object." }[status] ?? `The server answered with status ${status}.`;
+  const plain =
+    { 403: "Access Denied", 404: "There is no such object." }[status] ??
+    `The server answered with status ${status}.`;
   return new Failure(status, code, message || plain, requestId ?? "");
 }
 
 export async function signIn(access_key: string, secret_key: string) {
-  const answer = await call("api/session", { method: "POST", body: JSON.stringify({ access_key, secret_key }) });
+  const answer = await call("api/session", {
+    method: "POST",
+    body: JSON.stringify({ access_key, secret_key }),
+  });
   localStorage.setItem(TOKEN_ITEM, answer.headers.get(TOKEN_HEADER) ?? "none");
 }
 
 export async function signOut() {
-  await call("api/session", { method: "DELETE" }).finally(() => localStorage.removeItem(TOKEN_ITEM));
+  await call("api/session", { method: "DELETE" }).finally(() =>
+    localStorage.removeItem(TOKEN_ITEM),
+  );
 }
 
 export async function account(): Promise<Account> {
@@ -90,19 +110,31 @@ export async function admin<T>(path: string, body?: object, method = "POST"): Pr
 }
 
 export async function share(to: string, expires_s: number): Promise<string> {
-  const answer = await call("api/share", { method: "POST", body: JSON.stringify({ to, expires_s }) });
+  const answer = await call("api/share", {
+    method: "POST",
+    body: JSON.stringify({ to, expires_s }),
+  });
   return (await answer.json()).url;
 }
 
 /** Encodes as signatures need it, which is stricter than `encodeURIComponent`. */
 function encoded(text: string): string {
-  return encodeURIComponent(text).replace(/[!'()*]/g, (character) => `%${character.charCodeAt(0).toString(16).toUpperCase()}`);
+  return encodeURIComponent(text).replace(
+    /[!'()*]/g,
+    (character) => `%${character.charCodeAt(0).toString(16).toUpperCase()}`,
+  );
 }
 
 /** The target of an S3 request: its path and query. */
-export function target(bucket: string, key = "", query: Record<string, string | undefined> = {}): string {
+export function target(
+  bucket: string,
+  key = "",
+  query: Record<string, string | undefined> = {},
+): string {
   const path = [bucket, ...(key ? key.split("/") : [])].map(encoded).join("/");
-  const pairs = Object.entries(query).filter((pair): pair is [string, string] => pair[1] !== undefined);
+  const pairs = Object.entries(query).filter(
+    (pair): pair is [string, string] => pair[1] !== undefined,
+  );
   const text = pairs.map(([name, value]) => `${encoded(name)}=${encoded(value)}`).join("&");
   return `/${path}${text && "?"}${text}`;
 }
@@ -116,7 +148,10 @@ export async function s3(to: string, init?: RequestInit): Promise<Response> {
   return call(s3Url(to), init);
 }
 
-/** A URL from which the browser itself can read this target, without the token. It works only in this session. */
+/**
+ * A URL from which the browser itself can read this target, without the token. It works only in
+ * this session.
+ */
 export async function ticketUrl(to: string): Promise<string> {
   const { ticket } = await (await call(`api/ticket?to=${encodeURIComponent(to)}`)).json();
   return `${s3Url(to)}&ticket=${ticket}`;
@@ -126,7 +161,9 @@ export async function ticketUrl(to: string): Promise<string> {
 export async function download(bucket: string, key: string, versionId?: string) {
   const name = key.split("/").pop() || "object";
   const disposition = `attachment; filename*=UTF-8''${encoded(name)}`;
-  const href = await ticketUrl(target(bucket, key, { versionId, "response-content-disposition": disposition }));
+  const href = await ticketUrl(
+    target(bucket, key, { versionId, "response-content-disposition": disposition }),
+  );
   Object.assign(document.createElement("a"), { href, download: name }).click();
 }
 
@@ -183,16 +220,33 @@ function byKey(a: Entry, b: Entry): number {
   return a.key < b.key ? -1 : a.key > b.key ? 1 : 0;
 }
 
-/** Lists a folder, a thousand entries at once. `after` is the `next` of the last page. Without a delimiter, folders are entered. */
-export async function list(bucket: string, prefix: string, after: Record<string, string> = {}, delimiter = "/"): Promise<Page> {
-  const query = { "list-type": "2", "encoding-type": "url", delimiter: delimiter || undefined, prefix, ...after };
+/**
+ * Lists a folder, a thousand entries at once. `after` is the `next` of the last page. Without a
+ * delimiter, folders are entered.
+ */
+export async function list(
+  bucket: string,
+  prefix: string,
+  after: Record<string, string> = {},
+  delimiter = "/",
+): Promise<Page> {
+  const query = {
+    "list-type": "2",
+    "encoding-type": "url",
+    delimiter: delimiter || undefined,
+    prefix,
+    ...after,
+  };
   const document = xml(await (await s3(target(bucket, "", query))).text());
   const entries = [...document.querySelectorAll("CommonPrefixes, Contents")].map(entry).sort(byKey);
   const token = field(document, "NextContinuationToken");
   return { entries, next: token ? { "continuation-token": token } : undefined };
 }
 
-/** Lists versions and delete markers of a folder, or of all keys with a prefix if there is no `delimiter`. */
+/**
+ * Lists versions and delete markers of a folder, or of all keys with a prefix if there is no
+ * `delimiter`.
+ */
 export async function listVersions(
   bucket: string,
   prefix: string,
@@ -201,7 +255,9 @@ export async function listVersions(
 ): Promise<Page> {
   const query = { versions: "", "encoding-type": "url", delimiter, prefix, ...after };
   const document = xml(await (await s3(target(bucket, "", query))).text());
-  const entries = [...document.querySelectorAll("CommonPrefixes, Version, DeleteMarker")].map(entry).sort(byKey);
+  const entries = [...document.querySelectorAll("CommonPrefixes, Version, DeleteMarker")]
+    .map(entry)
+    .sort(byKey);
   if (field(document, "IsTruncated") !== "true") return { entries };
   const next: Record<string, string> = { "key-marker": decoded(document, "NextKeyMarker") };
   const version = field(document, "NextVersionIdMarker");
@@ -209,8 +265,15 @@ export async function listVersions(
   return { entries, next };
 }
 
-/** Deletes an object, or a version of it for good. Returns the delete marker that undoes the deletion, if there is one. */
-export async function remove(bucket: string, key: string, versionId?: string): Promise<string | undefined> {
+/**
+ * Deletes an object, or a version of it for good. Returns the delete marker that undoes the
+ * deletion, if there is one.
+ */
+export async function remove(
+  bucket: string,
+  key: string,
+  versionId?: string,
+): Promise<string | undefined> {
   const answer = await s3(target(bucket, key, { versionId }), { method: "DELETE" });
   const isMarker = !versionId && answer.headers.get("x-amz-delete-marker") === "true";
   return isMarker ? (answer.headers.get("x-amz-version-id") ?? undefined) : undefined;
@@ -222,9 +285,18 @@ export async function restore(bucket: string, key: string, versionId: string) {
 }
 
 /** Copies an object with its metadata and tags, without sending its bytes. */
-export async function copy(bucket: string, key: string, toBucket: string, toKey: string, versionId?: string) {
+export async function copy(
+  bucket: string,
+  key: string,
+  toBucket: string,
+  toKey: string,
+  versionId?: string,
+) {
   const source = target(bucket, key, { versionId });
-  const answer = await s3(target(toBucket, toKey), { method: "PUT", headers: { "x-amz-copy-source": source } });
+  const answer = await s3(target(toBucket, toKey), {
+    method: "PUT",
+    headers: { "x-amz-copy-source": source },
+  });
   // S3 may find out that a copy fails after it has sent the status.
   const text = await answer.text();
   if (text.includes("<Error>")) throw failure(500, text, answer.headers.get("x-amz-request-id"));
@@ -251,7 +323,8 @@ export async function details(bucket: string, key: string, versionId?: string): 
   const isLocked = until && new Date(until).getTime() > Date.now();
   const locks = [
     headers.get("x-amz-object-lock-legal-hold") === "ON" && "while its legal hold is on",
-    isLocked && `until ${exact(new Date(until))}${headers.get("x-amz-object-lock-mode") === "GOVERNANCE" ? ", except by users who may bypass governance" : ""}`,
+    isLocked &&
+      `until ${exact(new Date(until))}${headers.get("x-amz-object-lock-mode") === "GOVERNANCE" ? ", except by users who may bypass governance" : ""}`,
   ];
   return {
     size: Number(headers.get("content-length")),
@@ -259,14 +332,22 @@ export async function details(bucket: string, key: string, versionId?: string): 
     modified: new Date(headers.get("last-modified") ?? 0),
     etag: (headers.get("etag") ?? "").replaceAll('"', ""),
     versionId: headers.get("x-amz-version-id") ?? undefined,
-    metadata: [...headers].filter(([name]) => name.startsWith(prefix)).map(([name, value]) => [name.slice(prefix.length), value]),
+    metadata: [...headers]
+      .filter(([name]) => name.startsWith(prefix))
+      .map(([name, value]) => [name.slice(prefix.length), value]),
     lock: locks.filter(Boolean).join(", and "),
-    tags: [...tagging.querySelectorAll("Tag")].map((tag) => [field(tag, "Key"), field(tag, "Value")]),
+    tags: [...tagging.querySelectorAll("Tag")].map((tag) => [
+      field(tag, "Key"),
+      field(tag, "Value"),
+    ]),
   };
 }
 
 /** Whether a bucket keeps old versions. If it does, deleted objects can come back. */
 export async function versioning(bucket: string): Promise<"Enabled" | "Suspended" | ""> {
-  const status = field(xml(await (await s3(target(bucket, "", { versioning: "" }))).text()), "Status");
+  const status = field(
+    xml(await (await s3(target(bucket, "", { versioning: "" }))).text()),
+    "Status",
+  );
   return status === "Enabled" || status === "Suspended" ? status : "";
 }

@@ -1,4 +1,5 @@
-// Answers two questions of operators: may somebody do this, and why was this request refused? The same as `ferrozone admin access`.
+// Answers two questions of operators: may somebody do this, and why was this request refused? The
+// same as `ferrozone admin access`.
 
 import { useEffect, useState } from "preact/hooks";
 import { admin } from "./api";
@@ -45,7 +46,13 @@ export function WhoCan({ bucket = "" }: { bucket?: string }) {
           <input name="user" placeholder="anyone, not signed in" spellcheck={false} />
         </Field>
         <Field name="Action">
-          <input name="action" list="actions" defaultValue="s3:GetObject" required spellcheck={false} />
+          <input
+            name="action"
+            list="actions"
+            defaultValue="s3:GetObject"
+            required
+            spellcheck={false}
+          />
         </Field>
         <datalist id="actions">
           {[...OBJECT_ACTIONS, ...BUCKET_ACTIONS].map((action) => (
@@ -70,14 +77,24 @@ export function WhoCan({ bucket = "" }: { bucket?: string }) {
       <Problem of={problem} />
       {answer && (
         <p role="status">
-          <strong class={answer.is_allowed ? "good" : "bad"}>{answer.is_allowed ? "Yes." : "No."}</strong> <Name of={sentence(answer.why)} />
+          <strong class={answer.is_allowed ? "good" : "bad"}>
+            {answer.is_allowed ? "Yes." : "No."}
+          </strong>{" "}
+          <Name of={sentence(answer.why)} />
         </p>
       )}
     </>
   );
 }
 
-type Refusal = { why: string; operation?: string; user?: string; user_id?: string; address?: string; refused_ms: number };
+type Refusal = {
+  why: string;
+  operation?: string;
+  user?: string;
+  user_id?: string;
+  address?: string;
+  refused_ms: number;
+};
 
 export function WhyRefused({ place }: { place: Place }) {
   const [refusal, setRefusal] = useState<Refusal>();
@@ -86,11 +103,18 @@ export function WhyRefused({ place }: { place: Place }) {
   useEffect(() => {
     setRefusal(undefined);
     setProblem(undefined);
-    if (id) admin<Refusal>(`/api/v1/access/refusals/${encodeURIComponent(id)}`).then(setRefusal, setProblem);
+    if (id)
+      admin<Refusal>(`/api/v1/access/refusals/${encodeURIComponent(id)}`).then(
+        setRefusal,
+        setProblem,
+      );
   }, [id]);
   const ask = (event: SubmitEvent) => {
     event.preventDefault();
-    go({ ...place, request: text(new FormData(event.currentTarget as HTMLFormElement), "request") });
+    go({
+      ...place,
+      request: text(new FormData(event.currentTarget as HTMLFormElement), "request"),
+    });
   };
   return (
     <>
@@ -125,7 +149,8 @@ export function WhyRefused({ place }: { place: Place }) {
         </div>
       )}
       <p class="quiet">
-        Servers remember the latest refusals until they restart. In a terminal: <code>ferrozone admin access explain ID</code>
+        Servers remember the latest refusals until they restart. In a terminal:{" "}
+        <code>ferrozone admin access explain ID</code>
       </p>
     </>
   );

@@ -10,7 +10,18 @@ import { Confirm, Copy, Problem, Size } from "./parts";
 import { type Place, address, go } from "./place";
 import { rulesOf, sentences, verdict } from "./rules";
 import { BucketHead, Setting, useLoaded } from "./setting";
-import { Copies, Encryption, Limit, Lock, OtherSites, Tags, UnfinishedUploads, type Usage, Versions, Website } from "./settings";
+import {
+  Copies,
+  Encryption,
+  Limit,
+  Lock,
+  OtherSites,
+  Tags,
+  UnfinishedUploads,
+  type Usage,
+  Versions,
+  Website,
+} from "./settings";
 
 export function Bucket({ place, user }: { place: Place; user: Account }) {
   const bucket = place.bucket ?? "";
@@ -23,7 +34,10 @@ export function Bucket({ place, user }: { place: Place; user: Account }) {
   const ask = async () => {
     try {
       const { entries } = await listVersions(bucket, "", undefined);
-      if (entries.length > 0) throw new Error(`It still holds objects or old versions. This deletes it with all of them, for good: ferrozone rb --force s3://${bucket}`);
+      if (entries.length > 0)
+        throw new Error(
+          `It still holds objects or old versions. This deletes it with all of them, for good: ferrozone rb --force s3://${bucket}`,
+        );
       setProblem(undefined);
       setDoomed(true);
     } catch (error) {
@@ -57,7 +71,11 @@ export function Bucket({ place, user }: { place: Place; user: Account }) {
       <UnfinishedUploads place={place} bucket={bucket} bytes={usage?.hidden.upload_bytes} />
       <h2>Use this bucket from</h2>
       <p>
-        <select aria-label="Program" value={client.name} onChange={(event) => setClient(CLIENTS[event.currentTarget.selectedIndex]!)}>
+        <select
+          aria-label="Program"
+          value={client.name}
+          onChange={(event) => setClient(CLIENTS[event.currentTarget.selectedIndex]!)}
+        >
           {CLIENTS.map(({ name }) => (
             <option value={name}>{name}</option>
           ))}
@@ -71,7 +89,14 @@ export function Bucket({ place, user }: { place: Place; user: Account }) {
       <button class="danger" onClick={ask}>
         Delete bucket
       </button>
-      {isDoomed && <Confirm title={`Delete the bucket ${bucket}`} verb="Delete bucket" onYes={remove} onNo={() => setDoomed(false)} />}
+      {isDoomed && (
+        <Confirm
+          title={`Delete the bucket ${bucket}`}
+          verb="Delete bucket"
+          onYes={remove}
+          onNo={() => setDoomed(false)}
+        />
+      )}
     </div>
   );
 }
@@ -86,17 +111,28 @@ function WhoMay({ bucket }: { bucket: string }) {
       Change
     </a>
   );
-  return <Setting place={{ page: "bucket" }} id="access" title="Who may use it" now={value && <bdi>{value}</bdi>} problem={problem} action={change} />;
+  return (
+    <Setting
+      place={{ page: "bucket" }}
+      id="access"
+      title="Who may use it"
+      now={value && <bdi>{value}</bdi>}
+      problem={problem}
+      action={change}
+    />
+  );
 }
 
 function Holds({ usage: { keys, used_bytes, hidden } }: { usage: Usage }) {
-  if (keys + hidden.noncurrent + hidden.delete_markers === 0) return <p class="verdict">Holds nothing yet.</p>;
+  if (keys + hidden.noncurrent + hidden.delete_markers === 0)
+    return <p class="verdict">Holds nothing yet.</p>;
   return (
     <p class="verdict">
       Holds {count(keys, "object")}, <Size bytes={used_bytes - hidden.noncurrent_bytes} />
       {hidden.noncurrent > 0 && (
         <>
-          , and {count(hidden.noncurrent, "older version")}, <Size bytes={hidden.noncurrent_bytes} />
+          , and {count(hidden.noncurrent, "older version")},{" "}
+          <Size bytes={hidden.noncurrent_bytes} />
         </>
       )}
       .{hidden.delete_markers > 0 && ` ${count(hidden.delete_markers, "deletion")} can be undone.`}

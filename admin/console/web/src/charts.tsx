@@ -42,13 +42,22 @@ type Chart = { title: string; about?: string; lines: Line[]; format: (value: num
 
 const perSecond = (value: number) => `${value.toFixed(value < 10 ? 1 : 0)}/s`;
 /** `3.4 ms` from microseconds. */
-export const duration = (us: number) => (us < 1_000_000 ? `${(us / 1000).toFixed(us < 10_000 ? 1 : 0)} ms` : `${(us / 1_000_000).toFixed(1)} s`);
+export const duration = (us: number) =>
+  us < 1_000_000
+    ? `${(us / 1000).toFixed(us < 10_000 ? 1 : 0)} ms`
+    : `${(us / 1_000_000).toFixed(1)} s`;
 
 /** Charts of periods with this length. */
-export function charts(period_ms: number): { [name in "requests" | "errors" | "latency" | "bytes"]: Chart } {
+export function charts(period_ms: number): {
+  [name in "requests" | "errors" | "latency" | "bytes"]: Chart;
+} {
   const seconds = period_ms / 1000;
   return {
-    requests: { title: "Requests", format: perSecond, lines: [{ name: "", value: ({ requests }) => requests / seconds }] },
+    requests: {
+      title: "Requests",
+      format: perSecond,
+      lines: [{ name: "", value: ({ requests }) => requests / seconds }],
+    },
     errors: {
       title: "Errors",
       format: (value) => value.toLocaleString("en"),
@@ -61,7 +70,10 @@ export function charts(period_ms: number): { [name in "requests" | "errors" | "l
       title: "Latency (p99)",
       about: "99 of 100 requests had the beginning of their answer within this time.",
       format: duration,
-      lines: ["read", "write"].map((kind) => ({ name: kind, value: ({ latency }) => latency[kind]?.p99_us ?? null })),
+      lines: ["read", "write"].map((kind) => ({
+        name: kind,
+        value: ({ latency }) => latency[kind]?.p99_us ?? null,
+      })),
     },
     bytes: {
       title: "Data",
@@ -75,7 +87,15 @@ export function charts(period_ms: number): { [name in "requests" | "errors" | "l
 }
 
 /** Charts under or beside one another. Pointing at one shows the values of that time in all. */
-export function Charts({ of: shown, periods, beside }: { of: Chart[]; periods: Period[]; beside?: boolean }) {
+export function Charts({
+  of: shown,
+  periods,
+  beside,
+}: {
+  of: Chart[];
+  periods: Period[];
+  beside?: boolean;
+}) {
   const [pointed, setPointed] = useState<number>();
   const point = (event: PointerEvent) => {
     const box = (event.currentTarget as Element).getBoundingClientRect();
@@ -84,7 +104,9 @@ export function Charts({ of: shown, periods, beside }: { of: Chart[]; periods: P
   };
   const index = pointed !== undefined && pointed < periods.length ? pointed : undefined;
   const last = periods.length - 1;
-  const marks = (beside || last < 20 ? [0, 1] : [0, 0.25, 0.5, 0.75, 1]).map((part) => periods[Math.round(part * last)]!.start_ms);
+  const marks = (beside || last < 20 ? [0, 1] : [0, 0.25, 0.5, 0.75, 1]).map(
+    (part) => periods[Math.round(part * last)]!.start_ms,
+  );
   return (
     <div class={beside ? "charts beside" : "charts"} onPointerLeave={() => setPointed(undefined)}>
       {shown.map((chart) => (
@@ -105,7 +127,12 @@ export function Charts({ of: shown, periods, beside }: { of: Chart[]; periods: P
   );
 }
 
-type DrawingProps = { chart: Chart; periods: Period[]; index?: number; onPoint: (event: PointerEvent) => void };
+type DrawingProps = {
+  chart: Chart;
+  periods: Period[];
+  index?: number;
+  onPoint: (event: PointerEvent) => void;
+};
 
 function Drawing({ chart, periods, index, onPoint }: DrawingProps) {
   const values = chart.lines.map((line) => periods.map(line.value));
@@ -117,7 +144,8 @@ function Drawing({ chart, periods, index, onPoint }: DrawingProps) {
     return known.some((value) => value > 0) ? `up to ${chart.format(Math.max(...known))}` : "none";
   };
   // Colours of states are for errors that happened.
-  const look = (line: number) => `line${line} ${values[line]!.some((value) => value) ? (chart.lines[line]!.tone ?? "") : ""}`;
+  const look = (line: number) =>
+    `line${line} ${values[line]!.some((value) => value) ? (chart.lines[line]!.tone ?? "") : ""}`;
   return (
     <>
       <figcaption>
@@ -130,7 +158,12 @@ function Drawing({ chart, periods, index, onPoint }: DrawingProps) {
           </>
         ))}
       </figcaption>
-      <svg viewBox={`0 0 ${width} 100`} preserveAspectRatio="none" onPointerMove={onPoint} aria-hidden="true">
+      <svg
+        viewBox={`0 0 ${width} 100`}
+        preserveAspectRatio="none"
+        onPointerMove={onPoint}
+        aria-hidden="true"
+      >
         {values.map((line, number) => (
           <path key={number} class={look(number)} d={path(line, highest || 1)} />
         ))}
@@ -158,7 +191,9 @@ function path(values: (number | null)[], highest: number): string {
 }
 
 function Table({ charts, periods }: { charts: Chart[]; periods: Period[] }) {
-  const columns = charts.flatMap(({ title, lines, format }) => lines.map((line) => ({ ...line, title, format })));
+  const columns = charts.flatMap(({ title, lines, format }) =>
+    lines.map((line) => ({ ...line, title, format })),
+  );
   // A day has too many periods to read, and most of an idle server's are empty.
   const busy = periods.filter(({ requests }) => requests > 0);
   if (busy.length === 0) return <p class="quiet">No requests in this time.</p>;

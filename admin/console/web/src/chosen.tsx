@@ -16,7 +16,9 @@ type Props = {
   /** The folder that the list shows. Names are copied from here on. */
   prefix: string;
   entries: Entry[];
-  /** Called when nothing is chosen any more. `isChanged` says whether the list must be read again. */
+  /**
+   * Called when nothing is chosen any more. `isChanged` says whether the list must be read again.
+   */
   onEnd: (isChanged: boolean) => void;
 };
 
@@ -75,9 +77,13 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
       try {
         await each(objects, work, signal, (now) => {
           done = now;
-          setProgress(`${PRESENT[verb]} ${now.toLocaleString("en")} of ${count(objects.length, "object")}`);
+          setProgress(
+            `${PRESENT[verb]} ${now.toLocaleString("en")} of ${count(objects.length, "object")}`,
+          );
         });
-        setOutcome(`${PAST[verb]} ${count(done, "object")}${verb === "Delete" ? "" : ` to ${visible(`${target}/${folder}`)}`}.`);
+        setOutcome(
+          `${PAST[verb]} ${count(done, "object")}${verb === "Delete" ? "" : ` to ${visible(`${target}/${folder}`)}`}.`,
+        );
       } finally {
         setUndo(markers);
         onEnd(true);
@@ -86,7 +92,12 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
   };
   const bringBack = () =>
     run("Bringing back", async (signal) => {
-      await each(undo, async ({ key, marker }) => void (await remove(bucket, key, marker)), signal, () => {});
+      await each(
+        undo,
+        async ({ key, marker }) => void (await remove(bucket, key, marker)),
+        signal,
+        () => {},
+      );
       setUndo([]);
       setOutcome("");
       onEnd(true);
@@ -94,9 +105,16 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
 
   const bytes = entries.reduce((sum, entry) => sum + entry.size, 0);
   const folders = entries.filter(({ isFolder }) => isFolder).length;
-  const words = [folders && count(folders, "folder"), entries.length > folders && `${count(entries.length - folders, "object")}, ${size(bytes)}`];
-  const what = asking?.objects.length === 1 ? visible(asking.objects[0]!.key) : count(asking?.objects.length ?? 0, "object");
-  const total = asking && `${what}, ${size(asking.objects.reduce((sum, entry) => sum + entry.size, 0))}`;
+  const words = [
+    folders && count(folders, "folder"),
+    entries.length > folders && `${count(entries.length - folders, "object")}, ${size(bytes)}`,
+  ];
+  const what =
+    asking?.objects.length === 1
+      ? visible(asking.objects[0]!.key)
+      : count(asking?.objects.length ?? 0, "object");
+  const total =
+    asking && `${what}, ${size(asking.objects.reduce((sum, entry) => sum + entry.size, 0))}`;
   return (
     <>
       <Problem of={problem} />
@@ -109,11 +127,16 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
             </button>
           ) : (
             <>
-              {entries.length > 0 && !outcome && (["Copy", "Move", "Delete"] as const).map((verb) => (
-                <button class={verb === "Delete" ? "plain bad" : "plain"} onClick={() => ask(verb)}>
-                  {verb}
-                </button>
-              ))}
+              {entries.length > 0 &&
+                !outcome &&
+                (["Copy", "Move", "Delete"] as const).map((verb) => (
+                  <button
+                    class={verb === "Delete" ? "plain bad" : "plain"}
+                    onClick={() => ask(verb)}
+                  >
+                    {verb}
+                  </button>
+                ))}
               {entries.length > 0 && !outcome && (
                 <button class="plain" onClick={() => onEnd(false)}>
                   Cancel
@@ -134,12 +157,23 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
         </p>
       )}
       {asking?.verb === "Delete" && (
-        <Confirm title={`Delete ${total}, for good`} verb={`Delete ${count(asking.objects.length, "object")}`} onYes={() => act("Delete", asking.objects)} onNo={() => setAsking(undefined)}>
+        <Confirm
+          title={`Delete ${total}, for good`}
+          verb={`Delete ${count(asking.objects.length, "object")}`}
+          onYes={() => act("Delete", asking.objects)}
+          onNo={() => setAsking(undefined)}
+        >
           <p>This bucket keeps no new versions, so nothing can undo this.</p>
         </Confirm>
       )}
       {asking && asking.verb !== "Delete" && (
-        <Confirm title={`${asking.verb} ${total}`} verb={asking.verb} isHarmless onYes={() => act(asking.verb, asking.objects)} onNo={() => setAsking(undefined)}>
+        <Confirm
+          title={`${asking.verb} ${total}`}
+          verb={asking.verb}
+          isHarmless
+          onYes={() => act(asking.verb, asking.objects)}
+          onNo={() => setAsking(undefined)}
+        >
           <label>
             To this bucket and folder
             <input ref={place} value={`${bucket}/${prefix}`} spellcheck={false} />

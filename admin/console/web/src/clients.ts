@@ -16,19 +16,28 @@ function isSecure({ s3_url }: Account): boolean {
 export const CLIENTS: Client[] = [
   {
     name: "aws cli",
-    text: ({ access_key, region, s3_url }, bucket) => `export AWS_ENDPOINT_URL=${s3_url} AWS_REGION=${region}
+    text: (
+      { access_key, region, s3_url },
+      bucket,
+    ) => `export AWS_ENDPOINT_URL=${s3_url} AWS_REGION=${region}
 export AWS_ACCESS_KEY_ID=${access_key} AWS_SECRET_ACCESS_KEY=...
 aws s3 ls s3://${bucket}/`,
   },
   {
     name: "rclone",
-    text: ({ access_key, region, s3_url }, bucket) => `rclone config create ferrozone s3 provider=Other endpoint=${s3_url} region=${region} \\
+    text: (
+      { access_key, region, s3_url },
+      bucket,
+    ) => `rclone config create ferrozone s3 provider=Other endpoint=${s3_url} region=${region} \\
   access_key_id=${access_key} secret_access_key=...
 rclone sync ./folder ferrozone:${bucket}/folder`,
   },
   {
     name: "restic",
-    text: ({ access_key, region, s3_url }, bucket) => `export AWS_ACCESS_KEY_ID=${access_key} AWS_SECRET_ACCESS_KEY=... AWS_DEFAULT_REGION=${region}
+    text: (
+      { access_key, region, s3_url },
+      bucket,
+    ) => `export AWS_ACCESS_KEY_ID=${access_key} AWS_SECRET_ACCESS_KEY=... AWS_DEFAULT_REGION=${region}
 export RESTIC_REPOSITORY=s3:${s3_url}/${bucket}/backup RESTIC_PASSWORD=...
 restic init
 restic backup ./folder`,
@@ -55,7 +64,10 @@ s3.fput_object("${bucket}", "README.md", "README.md")`,
   },
   {
     name: "JavaScript (AWS SDK)",
-    text: ({ access_key, region, s3_url }, bucket) => `import { PutObjectCommand, S3Client } from "@aws-sdk/client-s3";
+    text: (
+      { access_key, region, s3_url },
+      bucket,
+    ) => `import { PutObjectCommand, S3Client } from "@aws-sdk/client-s3";
 
 const s3 = new S3Client({
   endpoint: "${s3_url}",

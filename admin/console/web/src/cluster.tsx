@@ -1,4 +1,5 @@
-// The nodes and what they do, and the few things an operator does with them. The admin API refuses what would lose data.
+// The nodes and what they do, and the few things an operator does with them. The admin API refuses
+// what would lose data.
 
 import { useState } from "preact/hooks";
 import { admin } from "./api";
@@ -22,7 +23,8 @@ export function Cluster() {
   const { status, asOf, problem, refresh } = useStatus();
   const [refusal, setRefusal] = useState<unknown>();
   const [doomed, setDoomed] = useState<Datanode>();
-  if (!status) return <>{problem ? <Problem of={problem} /> : <p class="quiet">Asking the cluster</p>}</>;
+  if (!status)
+    return <>{problem ? <Problem of={problem} /> : <p class="quiet">Asking the cluster</p>}</>;
 
   const { datanodes, repair, scm } = status;
   const silent = datanodes.filter(({ liveness }) => liveness !== "live").length;
@@ -39,7 +41,11 @@ export function Cluster() {
   };
   return (
     <div class="page">
-      <h1 class={silent === 0 ? "" : "warning"}>{silent === 0 ? "All datanodes answer." : `${silent} of ${count(datanodes.length, "datanode")} ${silent === 1 ? "does" : "do"} not answer.`}</h1>
+      <h1 class={silent === 0 ? "" : "warning"}>
+        {silent === 0
+          ? "All datanodes answer."
+          : `${silent} of ${count(datanodes.length, "datanode")} ${silent === 1 ? "does" : "do"} not answer.`}
+      </h1>
       <p class="quiet">
         As of <Time at={asOf} />. In a terminal: <code>ferrozone admin datanode list</code>
       </p>
@@ -55,7 +61,10 @@ export function Cluster() {
               {hasRacks && <th class="extra">Rack</th>}
               <th>State</th>
               <th class="number extra">Containers</th>
-              <th class="number extra" title="Containers that must be copied elsewhere before it can go">
+              <th
+                class="number extra"
+                title="Containers that must be copied elsewhere before it can go"
+              >
                 To copy first
               </th>
               <th class="number">Free</th>
@@ -74,21 +83,37 @@ export function Cluster() {
                   </td>
                 )}
                 <td>
-                  <span class={datanode.liveness === "live" ? "good" : "bad"}>{liveness(datanode.liveness)}</span>
-                  {datanode.operational !== "in_service" && `, ${STATES[datanode.operational] ?? datanode.operational}`}
+                  <span class={datanode.liveness === "live" ? "good" : "bad"}>
+                    {liveness(datanode.liveness)}
+                  </span>
+                  {datanode.operational !== "in_service" &&
+                    `, ${STATES[datanode.operational] ?? datanode.operational}`}
                 </td>
                 <td class="number extra">{datanode.containers}</td>
                 <td class="number extra">{datanode.containers_needing_it}</td>
                 <td class="number">
-                  <Size bytes={datanode.disks.reduce((sum, disk) => sum + (disk.is_failed ? 0 : disk.available_bytes), 0)} />
+                  <Size
+                    bytes={datanode.disks.reduce(
+                      (sum, disk) => sum + (disk.is_failed ? 0 : disk.available_bytes),
+                      0,
+                    )}
+                  />
                 </td>
                 <td class="number actions">
                   {datanode.operational === "in_service" && datanode.liveness === "live" && (
                     <>
-                      <button class="plain" title="Let it be away for a while, and copy nothing meanwhile" onClick={() => act(datanode, "maintenance")}>
+                      <button
+                        class="plain"
+                        title="Let it be away for a while, and copy nothing meanwhile"
+                        onClick={() => act(datanode, "maintenance")}
+                      >
                         Maintenance
                       </button>
-                      <button class="plain" title="Copy what it has elsewhere, so that it can go" onClick={() => act(datanode, "decommission")}>
+                      <button
+                        class="plain"
+                        title="Copy what it has elsewhere, so that it can go"
+                        onClick={() => act(datanode, "decommission")}
+                      >
                         Move data away
                       </button>
                     </>
@@ -131,7 +156,13 @@ export function Cluster() {
                   <td class="key">
                     <Name of={disk.path} />
                   </td>
-                  <td class={disk.is_failed ? "bad" : ""}>{disk.is_failed ? "failed: replace it, then restart the datanode" : datanode.liveness === "live" ? "works" : "not known"}</td>
+                  <td class={disk.is_failed ? "bad" : ""}>
+                    {disk.is_failed
+                      ? "failed: replace it, then restart the datanode"
+                      : datanode.liveness === "live"
+                        ? "works"
+                        : "not known"}
+                  </td>
                   <td class="number">{!disk.is_failed && <Size bytes={disk.available_bytes} />}</td>
                   <td class="number">
                     <Size bytes={disk.capacity_bytes} />
@@ -146,13 +177,22 @@ export function Cluster() {
       {scm && (
         <p>
           {scm.open} open, {scm.closing + scm.closed} full.{" "}
-          {repair && (repair.missing + repair.under_replicated + repair.unhealthy === 0 ? "All have their replicas." : <Repair {...repair} />)}
+          {repair &&
+            (repair.missing + repair.under_replicated + repair.unhealthy === 0 ? (
+              "All have their replicas."
+            ) : (
+              <Repair {...repair} />
+            ))}
         </p>
       )}
       {repair?.copies.map((copy) => (
         <p key={copy.container} class="row">
           Copying container {copy.container}
-          <progress max={2 * copy.total_bytes || 1} value={copy.received_bytes} aria-label={`Container ${copy.container}`} />
+          <progress
+            max={2 * copy.total_bytes || 1}
+            value={copy.received_bytes}
+            aria-label={`Container ${copy.container}`}
+          />
         </p>
       ))}
       <h2>Metadata</h2>
@@ -165,10 +205,17 @@ export function Cluster() {
             <th>State</th>
           </tr>
         </thead>
-        <tbody>{[status.om_group, status.scm_group].flatMap((group) => (group ? members(group) : []))}</tbody>
+        <tbody>
+          {[status.om_group, status.scm_group].flatMap((group) => (group ? members(group) : []))}
+        </tbody>
       </table>
       {doomed && (
-        <Confirm title={`Remove datanode ${doomed.node || doomed.datanode.id}`} verb="Remove" onYes={() => act(doomed, "forget")} onNo={() => setDoomed(undefined)}>
+        <Confirm
+          title={`Remove datanode ${doomed.node || doomed.datanode.id}`}
+          verb="Remove"
+          onYes={() => act(doomed, "forget")}
+          onNo={() => setDoomed(undefined)}
+        >
           <p>The cluster forgets it and its replicas. This is refused if data is nowhere else.</p>
         </Confirm>
       )}
@@ -182,7 +229,9 @@ function Repair(repair: { missing: number; under_replicated: number; unhealthy: 
     repair.under_replicated > 0 && `${repair.under_replicated} with too few replicas`,
     repair.unhealthy > 0 && `${repair.unhealthy} with a damaged replica`,
   ];
-  return <span class={repair.missing > 0 ? "bad" : "warning"}>{parts.filter(Boolean).join(", ")}.</span>;
+  return (
+    <span class={repair.missing > 0 ? "bad" : "warning"}>{parts.filter(Boolean).join(", ")}.</span>
+  );
 }
 
 function members({ group, members }: Group) {
@@ -193,7 +242,9 @@ function members({ group, members }: Group) {
         <Name of={member.node || "this server"} />
       </td>
       <td>{is_leader ? "leads" : role === "voter" ? "follows" : "learns"}</td>
-      <td class={is_active === false ? "bad" : "good"}>{is_active === false ? "does not answer" : "answers"}</td>
+      <td class={is_active === false ? "bad" : "good"}>
+        {is_active === false ? "does not answer" : "answers"}
+      </td>
     </tr>
   ));
 }

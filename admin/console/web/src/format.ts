@@ -5,13 +5,19 @@ const HIDDEN = /[\u0000-\u001f\u007f-\u009f\u200b-\u200f\u2028-\u202e\u2060-\u20
 
 /** A name as text that shows every character of it. */
 export function visible(name: string): string {
-  return name.replace(HIDDEN, (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`);
+  return name.replace(
+    HIDDEN,
+    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`,
+  );
 }
 
 /** Like `visible`, for a text of several lines. */
 export function lines(text: string): string {
   // Every second part is white space, which stays as it is.
-  return text.split(/([\n\r\t]+)/).map((part, index) => (index % 2 ? part : visible(part))).join("");
+  return text
+    .split(/([\n\r\t]+)/)
+    .map((part, index) => (index % 2 ? part : visible(part)))
+    .join("");
 }
 
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
@@ -35,7 +41,9 @@ export function count(number: number, noun: string): string {
 
 /** `a, b and c`. */
 export function joined(items: string[], last = "and"): string {
-  return items.length < 2 ? (items[0] ?? "") : `${items.slice(0, -1).join(", ")} ${last} ${items.at(-1)}`;
+  return items.length < 2
+    ? (items[0] ?? "")
+    : `${items.slice(0, -1).join(", ")} ${last} ${items.at(-1)}`;
 }
 
 /** Sorts names as people do: `node2` before `node10`. */

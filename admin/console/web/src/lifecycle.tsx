@@ -19,10 +19,26 @@ type Rule = {
   uploadDays: string;
 };
 
-const NEW_RULE: Rule = { at: 0, isOn: true, prefix: "", days: "", oldDays: "", keep: "", uploadDays: "" };
+const NEW_RULE: Rule = {
+  at: 0,
+  isOn: true,
+  prefix: "",
+  days: "",
+  oldDays: "",
+  keep: "",
+  uploadDays: "",
+};
 
 /** Everything that a rule of the form may have. */
-const SHOWN = ["ID", "Status", "Prefix", "Filter", "Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload"];
+const SHOWN = [
+  "ID",
+  "Status",
+  "Prefix",
+  "Filter",
+  "Expiration",
+  "NoncurrentVersionExpiration",
+  "AbortIncompleteMultipartUpload",
+];
 
 /** Returns a rule for the form, or nothing if it says more than the form can show. */
 function ruleOf(rule: Element, at: number): Rule | undefined {
@@ -52,31 +68,53 @@ function sentences(rule: Element): string {
   const days = (number: string) => `after ${count(Number(number), "day")}`;
   const conditions = [
     of("Prefix") && `whose names begin with ${visible(of("Prefix"))}`,
-    ...[...rule.querySelectorAll("Tag")].map((tag) => `with the tag ${visible(field(tag, "Key"))} = ${visible(field(tag, "Value"))}`),
+    ...[...rule.querySelectorAll("Tag")].map(
+      (tag) => `with the tag ${visible(field(tag, "Key"))} = ${visible(field(tag, "Value"))}`,
+    ),
     of("ObjectSizeGreaterThan") && `larger than ${size(Number(of("ObjectSizeGreaterThan")))}`,
     of("ObjectSizeLessThan") && `smaller than ${size(Number(of("ObjectSizeLessThan")))}`,
   ].filter(Boolean) as string[];
   const which = conditions.length ? ` ${joined(conditions)}` : "";
-  const moves = [...rule.querySelectorAll("Transition, NoncurrentVersionTransition")].map((move) => {
-    const when = field(move, "Date") ? `on ${field(move, "Date").slice(0, 10)}` : days(field(move, "Days") || field(move, "NoncurrentDays") || "0");
-    return `${move.tagName === "Transition" ? "Objects" : "Old versions"}${which} get the class ${field(move, "StorageClass")} ${when}.`;
-  });
+  const moves = [...rule.querySelectorAll("Transition, NoncurrentVersionTransition")].map(
+    (move) => {
+      const when = field(move, "Date")
+        ? `on ${field(move, "Date").slice(0, 10)}`
+        : days(field(move, "Days") || field(move, "NoncurrentDays") || "0");
+      return `${move.tagName === "Transition" ? "Objects" : "Old versions"}${which} get the class ${field(move, "StorageClass")} ${when}.`;
+    },
+  );
   const told = [
     of("Expiration > Days") && `Objects${which} are deleted ${days(of("Expiration > Days"))}.`,
-    of("Expiration > Date") && `Objects${which} are deleted on ${of("Expiration > Date").slice(0, 10)}.`,
+    of("Expiration > Date") &&
+      `Objects${which} are deleted on ${of("Expiration > Date").slice(0, 10)}.`,
     of("NoncurrentVersionExpiration") &&
       `Old versions${which} are deleted for good ${days(of("NoncurrentDays"))}${of("NewerNoncurrentVersions") && `, except the newest ${of("NewerNoncurrentVersions")}`}.`,
-    of("DaysAfterInitiation") && `Unfinished uploads${which} are deleted ${days(of("DaysAfterInitiation"))}.`,
-    of("ExpiredObjectDeleteMarker") === "true" && `Deletions${which} that hide nothing are forgotten.`,
+    of("DaysAfterInitiation") &&
+      `Unfinished uploads${which} are deleted ${days(of("DaysAfterInitiation"))}.`,
+    of("ExpiredObjectDeleteMarker") === "true" &&
+      `Deletions${which} that hide nothing are forgotten.`,
     ...moves,
   ].filter(Boolean);
   return `${of("Status") === "Enabled" ? "" : "Switched off: "}${told.join(" ")}`;
 }
 
-type Counts = Record<"objects" | "object_bytes" | "noncurrent" | "noncurrent_bytes" | "lone_markers" | "uploads", number>;
-type Preview = { rules: { id: string; now: Counts; in_30_days: Counts; examples: { key: string }[] }[]; next: string | null };
+type Counts = Record<
+  "objects" | "object_bytes" | "noncurrent" | "noncurrent_bytes" | "lone_markers" | "uploads",
+  number
+>;
+type Preview = {
+  rules: { id: string; now: Counts; in_30_days: Counts; examples: { key: string }[] }[];
+  next: string | null;
+};
 
-function told({ objects, object_bytes, noncurrent, noncurrent_bytes, lone_markers, uploads }: Counts): string {
+function told({
+  objects,
+  object_bytes,
+  noncurrent,
+  noncurrent_bytes,
+  lone_markers,
+  uploads,
+}: Counts): string {
   const parts = [
     objects && `${count(objects, "object")} (${size(object_bytes)})`,
     noncurrent && `${count(noncurrent, "old version")} (${size(noncurrent_bytes)})`,
@@ -100,7 +138,11 @@ async function preview(bucket: string, rules: Rule[]): Promise<Preview["rules"]>
   const all = new Map<string, Preview["rules"][number]>();
   let from: string | null = null;
   do {
-    const page: Preview = await admin("/api/v1/lifecycle/preview", { bucket, rules: { rules: wanted }, from });
+    const page: Preview = await admin("/api/v1/lifecycle/preview", {
+      bucket,
+      rules: { rules: wanted },
+      from,
+    });
     for (const rule of page.rules) {
       const known = all.get(rule.id);
       if (!known) {
@@ -108,7 +150,8 @@ async function preview(bucket: string, rules: Rule[]): Promise<Preview["rules"]>
         continue;
       }
       for (const when of ["now", "in_30_days"] as const) {
-        for (const name of Object.keys(rule[when]) as (keyof Counts)[]) known[when][name] += rule[when][name];
+        for (const name of Object.keys(rule[when]) as (keyof Counts)[])
+          known[when][name] += rule[when][name];
       }
       known.examples.push(...rule.examples);
     }
@@ -117,10 +160,16 @@ async function preview(bucket: string, rules: Rule[]): Promise<Preview["rules"]>
   return [...all.values()];
 }
 
-type Props = { place: Place; bucket: string; /** Only operators may ask before. */ isOperator: boolean };
+type Props = {
+  place: Place;
+  bucket: string;
+  /** Only operators may ask before. */ isOperator: boolean;
+};
 
 export function Lifecycle({ place, bucket, isOperator }: Props) {
-  const loaded = useLoaded(async () => [...((await read(bucket, "lifecycle"))?.querySelectorAll("Rule") ?? [])]);
+  const loaded = useLoaded(async () => [
+    ...((await read(bucket, "lifecycle"))?.querySelectorAll("Rule") ?? []),
+  ]);
   const { value, problem } = loaded;
   const [draft, setDraft] = useState<Rule[]>();
   const [answer, setAnswer] = useState<{ rules?: Preview["rules"]; problem?: unknown }>();
@@ -134,8 +183,19 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
       const of = (name: string) => text(fields, `${name}${rule.at}`);
       // Names may begin and end with spaces.
       const prefix = String(fields.get(`prefix${rule.at}`));
-      const now = { ...rule, isOn: fields.has(`on${rule.at}`), prefix, days: of("days"), oldDays: of("oldDays"), keep: of("keep"), uploadDays: of("uploadDays") };
-      if (!now.days && !now.oldDays && !now.uploadDays) throw new Error(`Rule ${rules.indexOf(rule) + 1} deletes nothing yet. Say after how many days.`);
+      const now = {
+        ...rule,
+        isOn: fields.has(`on${rule.at}`),
+        prefix,
+        days: of("days"),
+        oldDays: of("oldDays"),
+        keep: of("keep"),
+        uploadDays: of("uploadDays"),
+      };
+      if (!now.days && !now.oldDays && !now.uploadDays)
+        throw new Error(
+          `Rule ${rules.indexOf(rule) + 1} deletes nothing yet. Say after how many days.`,
+        );
       return now;
     });
   const save = async (fields: FormData) => {
@@ -145,12 +205,20 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
         Filter: { Prefix: rule.prefix },
         Status: rule.isOn ? "Enabled" : "Disabled",
         Expiration: rule.days ? { Days: rule.days } : undefined,
-        NoncurrentVersionExpiration: rule.oldDays ? { NoncurrentDays: rule.oldDays, NewerNoncurrentVersions: rule.keep || undefined } : undefined,
-        AbortIncompleteMultipartUpload: rule.uploadDays ? { DaysAfterInitiation: rule.uploadDays } : undefined,
+        NoncurrentVersionExpiration: rule.oldDays
+          ? { NoncurrentDays: rule.oldDays, NewerNoncurrentVersions: rule.keep || undefined }
+          : undefined,
+        AbortIncompleteMultipartUpload: rule.uploadDays
+          ? { DaysAfterInitiation: rule.uploadDays }
+          : undefined,
       }),
     );
     const all = [...bodies, ...others.map((rule) => new XMLSerializer().serializeToString(rule))];
-    await write(bucket, "lifecycle", all.length ? `<LifecycleConfiguration>${all.join("")}</LifecycleConfiguration>` : undefined);
+    await write(
+      bucket,
+      "lifecycle",
+      all.length ? `<LifecycleConfiguration>${all.join("")}</LifecycleConfiguration>` : undefined,
+    );
   };
   const forget = () => {
     setDraft(undefined);
@@ -164,36 +232,80 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
       setAnswer({ problem });
     }
   };
-  const now = value?.length ? value.map((rule) => <p>{sentences(rule)}</p>) : "None. Nothing is deleted by itself.";
+  const now = value?.length
+    ? value.map((rule) => <p>{sentences(rule)}</p>)
+    : "None. Nothing is deleted by itself.";
   return (
-    <Setting place={place} id="lifecycle" title="Rules that delete" now={value && <bdi>{now}</bdi>} problem={problem} verb={value?.length ? "Change" : "Add a rule"}>
+    <Setting
+      place={place}
+      id="lifecycle"
+      title="Rules that delete"
+      now={value && <bdi>{now}</bdi>}
+      problem={problem}
+      verb={value?.length ? "Change" : "Add a rule"}
+    >
       <Form place={place} loaded={loaded} onSave={save} onForget={forget}>
-        <p class="quiet">The server follows them every night. Where old versions are kept, a deleted object becomes an old version. Locked objects stay until their lock ends.</p>
+        <p class="quiet">
+          The server follows them every night. Where old versions are kept, a deleted object becomes
+          an old version. Locked objects stay until their lock ends.
+        </p>
         {rules.map((rule, index) => (
           <fieldset key={rule.at}>
             <legend>Rule {index + 1}</legend>
-            <Field name="For names that begin with" about="A folder ends with /. Empty: the whole bucket.">
+            <Field
+              name="For names that begin with"
+              about="A folder ends with /. Empty: the whole bucket."
+            >
               <input name={`prefix${rule.at}`} defaultValue={rule.prefix} spellcheck={false} />
             </Field>
             <Field name="Delete objects after days">
-              <input name={`days${rule.at}`} type="number" min={1} placeholder="never" defaultValue={rule.days} />
+              <input
+                name={`days${rule.at}`}
+                type="number"
+                min={1}
+                placeholder="never"
+                defaultValue={rule.days}
+              />
             </Field>
             <div class="row">
               <Field name="Delete old versions for good after days">
-                <input name={`oldDays${rule.at}`} type="number" min={1} placeholder="never" defaultValue={rule.oldDays} />
+                <input
+                  name={`oldDays${rule.at}`}
+                  type="number"
+                  min={1}
+                  placeholder="never"
+                  defaultValue={rule.oldDays}
+                />
               </Field>
               <Field name="But keep the newest">
-                <input name={`keep${rule.at}`} type="number" min={1} max={100} placeholder="none" defaultValue={rule.keep} />
+                <input
+                  name={`keep${rule.at}`}
+                  type="number"
+                  min={1}
+                  max={100}
+                  placeholder="none"
+                  defaultValue={rule.keep}
+                />
               </Field>
             </div>
             <Field name="Delete unfinished uploads after days">
-              <input name={`uploadDays${rule.at}`} type="number" min={1} placeholder="never" defaultValue={rule.uploadDays} />
+              <input
+                name={`uploadDays${rule.at}`}
+                type="number"
+                min={1}
+                placeholder="never"
+                defaultValue={rule.uploadDays}
+              />
             </Field>
             <label class="row">
               <input type="checkbox" name={`on${rule.at}`} defaultChecked={rule.isOn} />
               Switched on
             </label>
-            <button type="button" class="plain" onClick={() => setDraft(rules.filter((other) => other !== rule))}>
+            <button
+              type="button"
+              class="plain"
+              onClick={() => setDraft(rules.filter((other) => other !== rule))}
+            >
               Remove rule {index + 1}
             </button>
           </fieldset>
@@ -201,15 +313,33 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
         {rules.length + others.length === 0 && <p>Nothing will be deleted by itself.</p>}
         {others.length > 0 && (
           <p class="quiet">
-            {others.length === 1 ? "Another rule stays as it is" : `${others.length} other rules stay as they are`}. To change {others.length === 1 ? "it" : "them"}: <code>aws s3api put-bucket-lifecycle-configuration</code>
+            {others.length === 1
+              ? "Another rule stays as it is"
+              : `${others.length} other rules stay as they are`}
+            . To change {others.length === 1 ? "it" : "them"}:{" "}
+            <code>aws s3api put-bucket-lifecycle-configuration</code>
           </p>
         )}
         <p class="row">
-          <button type="button" class="plain" onClick={() => setDraft([...rules, { ...NEW_RULE, at: Math.max(-1, ...rules.map(({ at }) => at)) + 1 }])}>
+          <button
+            type="button"
+            class="plain"
+            onClick={() =>
+              setDraft([
+                ...rules,
+                { ...NEW_RULE, at: Math.max(-1, ...rules.map(({ at }) => at)) + 1 },
+              ])
+            }
+          >
             Add a rule
           </button>
           {isOperator && rules.length > 0 && (
-            <button type="button" class="plain" disabled={answer && !answer.rules && !answer.problem} onClick={(event) => ask(event.currentTarget.form!)}>
+            <button
+              type="button"
+              class="plain"
+              disabled={answer && !answer.rules && !answer.problem}
+              onClick={(event) => ask(event.currentTarget.form!)}
+            >
               What would they delete?
             </button>
           )}
@@ -217,8 +347,14 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
         <div role="status">
           {answer?.rules?.map(({ id, now, in_30_days, examples }) => (
             <p>
-              Rule {rules.findIndex(({ at }) => String(at) === id) + 1}: now {told(now)}, within 30 days {told(in_30_days)}.
-              {examples.length > 0 && <bdi> For example {joined(examples.slice(0, 3).map(({ key }) => visible(key)))}.</bdi>}
+              Rule {rules.findIndex(({ at }) => String(at) === id) + 1}: now {told(now)}, within 30
+              days {told(in_30_days)}.
+              {examples.length > 0 && (
+                <bdi>
+                  {" "}
+                  For example {joined(examples.slice(0, 3).map(({ key }) => visible(key)))}.
+                </bdi>
+              )}
             </p>
           ))}
           <Problem of={answer?.problem} />

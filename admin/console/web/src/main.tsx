@@ -1,4 +1,5 @@
-// The console's frame: who is signed in, which page is open, and the uploads that go on while one looks elsewhere.
+// The console's frame: who is signed in, which page is open, and the uploads that go on while one
+// looks elsewhere.
 
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
@@ -52,7 +53,10 @@ function App() {
       <nav aria-label="Pages">
         <strong>Ferrozone</strong>
         {pages.map(({ path, name, inside }) => (
-          <a href={`#/${path}`} aria-current={[path, ...inside].includes(place.page) ? "page" : undefined}>
+          <a
+            href={`#/${path}`}
+            aria-current={[path, ...inside].includes(place.page) ? "page" : undefined}
+          >
             {name}
           </a>
         ))}

@@ -1,4 +1,5 @@
-// Shows Markdown as text with headings, lists and tables. What it says becomes text nodes alone, so nothing of it can run.
+// Shows Markdown as text with headings, lists and tables. What it says becomes text nodes alone, so
+// nothing of it can run.
 
 import MarkdownIt from "markdown-it";
 import { type ComponentChildren, h } from "preact";
@@ -9,7 +10,11 @@ const parser = new MarkdownIt();
 /** All elements that Markdown makes. Headings are lower than those of the page. */
 const TAGS: Record<string, string> = {
   ...{ h1: "h3", h2: "h4", h3: "h5", h4: "h6", h5: "h6", h6: "h6", s: "del" },
-  ...Object.fromEntries("p ul ol li blockquote table thead tbody tr th td strong em hr br".split(" ").map((tag) => [tag, tag])),
+  ...Object.fromEntries(
+    "p ul ol li blockquote table thead tbody tr th td strong em hr br"
+      .split(" ")
+      .map((tag) => [tag, tag]),
+  ),
 };
 
 type Token = ReturnType<typeof parser.parse>[number];
@@ -42,7 +47,8 @@ function element(token: Token, inside: ComponentChildren[]): ComponentChildren {
   // In a short list, paragraphs are not shown as such.
   if (token.hidden) return inside;
   const address = String(token.attrGet("href") ?? "");
-  if (/^https?:\/\//.test(address)) return h("a", { href: address, target: "_blank", rel: "noreferrer", title: address }, inside);
+  if (/^https?:\/\//.test(address))
+    return h("a", { href: address, target: "_blank", rel: "noreferrer", title: address }, inside);
   const tag = TAGS[token.tag];
   return tag ? h(tag, {}, inside) : inside;
 }

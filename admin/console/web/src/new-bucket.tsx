@@ -21,10 +21,13 @@ export function NewBucket({ onCreated }: { onCreated: () => Promise<void> }) {
     const [name, keeps] = [text(fields, "name"), text(fields, "keeps")];
     try {
       // S3 answers 200 for a bucket that one has, and then its settings would change.
-      if ((await buckets()).some((bucket) => bucket.name === name)) throw new Error(`You have a bucket named ${name} already.`);
-      const headers: HeadersInit = keeps === "lock" ? { "x-amz-bucket-object-lock-enabled": "true" } : {};
+      if ((await buckets()).some((bucket) => bucket.name === name))
+        throw new Error(`You have a bucket named ${name} already.`);
+      const headers: HeadersInit =
+        keeps === "lock" ? { "x-amz-bucket-object-lock-enabled": "true" } : {};
       await s3(target(name), { method: "PUT", headers });
-      if (keeps === "versions") await write(name, "versioning", element("VersioningConfiguration", { Status: "Enabled" }));
+      if (keeps === "versions")
+        await write(name, "versioning", element("VersioningConfiguration", { Status: "Enabled" }));
       return go({ page: "objects", bucket: name });
     } catch (error) {
       setProblem(error);
@@ -33,7 +36,13 @@ export function NewBucket({ onCreated }: { onCreated: () => Promise<void> }) {
   };
   return (
     <form class="row" onSubmit={create}>
-      <input name="name" aria-label="Name of a new bucket" placeholder="Name of a new bucket" required spellcheck={false} />
+      <input
+        name="name"
+        aria-label="Name of a new bucket"
+        placeholder="Name of a new bucket"
+        required
+        spellcheck={false}
+      />
       <span title="A lock keeps versions from being deleted for a time">
         <Choice name="keeps" label="What the new bucket keeps" options={KEEPS} />
       </span>

@@ -1,7 +1,20 @@
 // One object beside the list: what it is, its versions, a link to share it.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { type Account, type Details, type Entry, details, download, listVersions, remove, restore, s3, share, target, versioning } from "./api";
+import {
+  type Account,
+  type Details,
+  type Entry,
+  details,
+  download,
+  listVersions,
+  remove,
+  restore,
+  s3,
+  share,
+  target,
+  versioning,
+} from "./api";
 import { exact, size, visible } from "./format";
 import { address } from "./place";
 import { Preview } from "./preview";
@@ -14,7 +27,13 @@ const EXPIRIES: [string, number][] = [
   ["7 days", 7 * 24 * 3600],
 ];
 
-type Props = { user: Account; bucket: string; name: string; onClose: () => void; onChange: () => void };
+type Props = {
+  user: Account;
+  bucket: string;
+  name: string;
+  onClose: () => void;
+  onChange: () => void;
+};
 
 export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
   const [about, setAbout] = useState<Details>();
@@ -25,20 +44,35 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
   const [doomed, setDoomed] = useState<Entry>();
   const title = useRef<HTMLHeadingElement>(null);
   const load = async () => {
-    const [found, history] = await Promise.allSettled([details(bucket, name), listVersions(bucket, name, undefined)]);
+    const [found, history] = await Promise.allSettled([
+      details(bucket, name),
+      listVersions(bucket, name, undefined),
+    ]);
     setAbout(found.status === "fulfilled" ? found.value : undefined);
     // Keys that only begin with this name come after all of its versions.
-    const own = history.status === "fulfilled" ? history.value.entries.filter((entry) => entry.key === name) : [];
+    const own =
+      history.status === "fulfilled"
+        ? history.value.entries.filter((entry) => entry.key === name)
+        : [];
     setVersions(own);
-    setMore(history.status === "fulfilled" && !!history.value.next && own.length === history.value.entries.length);
-    setProblem(found.status === "rejected" && !own.some((entry) => entry.isDeleted) ? found.reason : undefined);
+    setMore(
+      history.status === "fulfilled" &&
+        !!history.value.next &&
+        own.length === history.value.entries.length,
+    );
+    setProblem(
+      found.status === "rejected" && !own.some((entry) => entry.isDeleted)
+        ? found.reason
+        : undefined,
+    );
   };
   useEffect(() => {
     void load();
     title.current?.focus();
   }, []);
   useEffect(() => {
-    const close = (event: KeyboardEvent) => event.key === "Escape" && !document.querySelector("dialog[open]") && onClose();
+    const close = (event: KeyboardEvent) =>
+      event.key === "Escape" && !document.querySelector("dialog[open]") && onClose();
     addEventListener("keydown", close);
     return () => removeEventListener("keydown", close);
   }, []);
@@ -55,7 +89,14 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
   const erase = async (about: Details) => {
     const isKept = (await versioning(bucket).catch(() => "")) === "Enabled";
     if (isKept) return change(remove(bucket, name));
-    setDoomed({ key: name, isFolder: false, isDeleted: false, isLatest: true, size: about.size, modified: about.modified });
+    setDoomed({
+      key: name,
+      isFolder: false,
+      isDeleted: false,
+      isLatest: true,
+      size: about.size,
+      modified: about.modified,
+    });
   };
   const eraseForGood = async () => {
     if (doomed!.versionId) return change(remove(bucket, name, doomed!.versionId));
@@ -101,7 +142,13 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
               Delete
             </button>
           </p>
-          <Preview key={about.etag} bucket={bucket} name={name} type={about.type} size={about.size} />
+          <Preview
+            key={about.etag}
+            bucket={bucket}
+            name={name}
+            type={about.type}
+            size={about.size}
+          />
           <dl>
             <dt>Size</dt>
             <dd>
@@ -155,13 +202,19 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
                 </td>
                 <td class="number">
                   {!version.isLatest && !version.isDeleted && (
-                    <button class="plain" onClick={() => change(restore(bucket, name, version.versionId!))}>
+                    <button
+                      class="plain"
+                      onClick={() => change(restore(bucket, name, version.versionId!))}
+                    >
                       Bring back
                     </button>
                   )}
                   {!version.isDeleted && (
                     <>
-                      <button class="plain" onClick={() => download(bucket, name, version.versionId).catch(setProblem)}>
+                      <button
+                        class="plain"
+                        onClick={() => download(bucket, name, version.versionId).catch(setProblem)}
+                      >
                         Download
                       </button>
                       <button class="plain bad" onClick={() => setDoomed(version)}>
@@ -178,19 +231,37 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
       )}
       {doomed && (
         <Confirm
-          title={doomed.versionId ? "Delete this version for good" : `Delete ${visible(name)}, ${size(doomed.size)}, for good`}
+          title={
+            doomed.versionId
+              ? "Delete this version for good"
+              : `Delete ${visible(name)}, ${size(doomed.size)}, for good`
+          }
           verb={doomed.versionId ? "Delete version" : "Delete object"}
           onYes={eraseForGood}
           onNo={() => setDoomed(undefined)}
         >
-          <p>{doomed.versionId ? `The version of ${exact(doomed.modified!)} cannot come back.` : "This bucket keeps no new versions, so nothing can undo this."}</p>
+          <p>
+            {doomed.versionId
+              ? `The version of ${exact(doomed.modified!)} cannot come back.`
+              : "This bucket keeps no new versions, so nothing can undo this."}
+          </p>
         </Confirm>
       )}
     </aside>
   );
 }
 
-function Tags({ bucket, name, tags, onChange }: { bucket: string; name: string; tags: [string, string][]; onChange: () => Promise<void> }) {
+function Tags({
+  bucket,
+  name,
+  tags,
+  onChange,
+}: {
+  bucket: string;
+  name: string;
+  tags: [string, string][];
+  onChange: () => Promise<void>;
+}) {
   const [isOpen, setOpen] = useState(false);
   const [problem, setProblem] = useState<unknown>();
   const save = async (event: SubmitEvent) => {

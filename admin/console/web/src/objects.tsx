@@ -1,4 +1,5 @@
-// Buckets, and what is in them: folders of any size, upload, download, delete, and bringing deleted objects back.
+// Buckets, and what is in them: folders of any size, upload, download, delete, and bringing deleted
+// objects back.
 
 import { useCallback, useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type Account, type Bucket, type Entry, buckets, list, listVersions, remove } from "./api";
@@ -14,7 +15,14 @@ import { add, dropped, isOpen, uploads, watch } from "./uploads";
 export function Objects({ place, user }: { place: Place; user: Account }) {
   if (!place.bucket) return <Buckets />;
   // A new key makes a new list for each folder, so that nothing of the last one is left.
-  return <Folder key={`${place.bucket}/${place.prefix ?? ""}/${place.deleted ?? ""}`} place={place} bucket={place.bucket} user={user} />;
+  return (
+    <Folder
+      key={`${place.bucket}/${place.prefix ?? ""}/${place.deleted ?? ""}`}
+      place={place}
+      bucket={place.bucket}
+      user={user}
+    />
+  );
 }
 
 function Buckets() {
@@ -49,7 +57,11 @@ function Buckets() {
             </td>
           </tr>
         )}
-        empty={all ? "A bucket holds objects. Name one above, or run: ferrozone mb s3://demo" : !problem && "Loading"}
+        empty={
+          all
+            ? "A bucket holds objects. Name one above, or run: ferrozone mb s3://demo"
+            : !problem && "Loading"
+        }
       />
     </>
   );
@@ -77,9 +89,13 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
     const current = round.current;
     try {
       const from = prefix + begin;
-      const page = await (showsDeleted ? listVersions(bucket, from, "/", next) : list(bucket, from, next));
+      const page = await (showsDeleted
+        ? listVersions(bucket, from, "/", next)
+        : list(bucket, from, next));
       if (current !== round.current) return;
-      const shown = showsDeleted ? page.entries.filter((entry) => entry.isFolder || (entry.isDeleted && entry.isLatest)) : page.entries;
+      const shown = showsDeleted
+        ? page.entries.filter((entry) => entry.isFolder || (entry.isDeleted && entry.isLatest))
+        : page.entries;
       // Until its first page is there, a new list leaves the old one on the screen.
       setEntries((known) => (Object.keys(next).length === 0 ? shown : [...known, ...shown]));
       setNext(page.next);
@@ -130,11 +146,20 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
     setOver(false);
     if (!event.dataTransfer) return;
     const files = await dropped(event.dataTransfer);
-    add(bucket, files.map(({ path, file }) => ({ key: prefix + path, file })));
+    add(
+      bucket,
+      files.map(({ path, file }) => ({ key: prefix + path, file })),
+    );
   };
   const pick = (event: Event) => {
     const input = event.currentTarget as HTMLInputElement;
-    add(bucket, [...(input.files ?? [])].map((file) => ({ key: prefix + (file.webkitRelativePath || file.name), file })));
+    add(
+      bucket,
+      [...(input.files ?? [])].map((file) => ({
+        key: prefix + (file.webkitRelativePath || file.name),
+        file,
+      })),
+    );
     input.value = "";
   };
 
@@ -147,10 +172,21 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
     if (!now.delete(entry.key)) now.set(entry.key, entry);
     setChosen(now);
   };
-  const chooseAll = () => setChosen(chosen.size === entries.length ? new Map() : new Map(entries.map((entry) => [entry.key, entry])));
+  const chooseAll = () =>
+    setChosen(
+      chosen.size === entries.length
+        ? new Map()
+        : new Map(entries.map((entry) => [entry.key, entry])),
+    );
   /** Stands for all that the folder holds, as a chosen folder does in a list. */
   const chooseAllBelow = () => {
-    const whole = { key: prefix + begin, isFolder: true, isDeleted: false, isLatest: true, size: 0 };
+    const whole = {
+      key: prefix + begin,
+      isFolder: true,
+      isDeleted: false,
+      isLatest: true,
+      size: 0,
+    };
     setChosen(new Map([[whole.key, whole]]));
   };
   const bringBack = async (key: string, marker: string) => {
@@ -193,14 +229,32 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
         <button class="plain" onClick={reload}>
           Refresh
         </button>
-        <input ref={picker} type="file" multiple hidden onChange={pick} aria-label="Files to upload" />
-        <input ref={folderPicker} type="file" {...{ webkitdirectory: true }} hidden onChange={pick} aria-label="Folder to upload" />
+        <input
+          ref={picker}
+          type="file"
+          multiple
+          hidden
+          onChange={pick}
+          aria-label="Files to upload"
+        />
+        <input
+          ref={folderPicker}
+          type="file"
+          {...{ webkitdirectory: true }}
+          hidden
+          onChange={pick}
+          aria-label="Folder to upload"
+        />
         <button class="plain" onClick={() => folderPicker.current?.click()}>
           Upload folder
         </button>
         <button onClick={() => picker.current?.click()}>Upload files</button>
       </div>
-      {showsDeleted && <p class="quiet">Deleted objects that can come back. Folders are shown whether they hold some or not.</p>}
+      {showsDeleted && (
+        <p class="quiet">
+          Deleted objects that can come back. Folders are shown whether they hold some or not.
+        </p>
+      )}
       <Problem of={problem} onRetry={reload} />
       {next && entries.length > 0 && chosen.size === entries.length && (
         <p class="row note">
@@ -212,7 +266,12 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
       )}
       <div class="split">
         <div class="list">
-          <Chosen bucket={bucket} prefix={prefix} entries={[...chosen.values()]} onEnd={(isChanged) => (isChanged ? reload() : setChosen(new Map()))} />
+          <Chosen
+            bucket={bucket}
+            prefix={prefix}
+            entries={[...chosen.values()]}
+            onEnd={(isChanged) => (isChanged ? reload() : setChosen(new Map()))}
+          />
           <Rows
             items={entries}
             columns={4}
@@ -221,7 +280,12 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
               <tr>
                 <th class="check">
                   {!showsDeleted && entries.length > 0 && (
-                    <input type="checkbox" aria-label="Choose all shown" checked={chosen.size === entries.length} onChange={chooseAll} />
+                    <input
+                      type="checkbox"
+                      aria-label="Choose all shown"
+                      checked={chosen.size === entries.length}
+                      onChange={chooseAll}
+                    />
                   )}
                 </th>
                 <th>Name</th>
@@ -233,7 +297,12 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
               <tr key={entry.key} aria-selected={entry.key === place.key}>
                 <td class="check">
                   {!showsDeleted && (
-                    <input type="checkbox" aria-label={`Choose ${visible(entry.key)}`} checked={chosen.has(entry.key)} onChange={() => choose(entry)} />
+                    <input
+                      type="checkbox"
+                      aria-label={`Choose ${visible(entry.key)}`}
+                      checked={chosen.has(entry.key)}
+                      onChange={() => choose(entry)}
+                    />
                   )}
                 </td>
                 <td class="key">
@@ -263,7 +332,16 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
             }
           />
         </div>
-        {place.key && <ObjectPanel key={place.key} user={user} bucket={bucket} name={place.key} onClose={close} onChange={reload} />}
+        {place.key && (
+          <ObjectPanel
+            key={place.key}
+            user={user}
+            bucket={bucket}
+            name={place.key}
+            onClose={close}
+            onChange={reload}
+          />
+        )}
       </div>
     </div>
   );

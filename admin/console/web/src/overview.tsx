@@ -22,9 +22,11 @@ export function Overview({ user }: { user: Account }) {
   const day = useHistory("day");
   const ids = status?.datanodes.map(({ datanode }) => datanode.id).join();
   useEffect(() => {
-    if (status && status.datanodes.length <= LOSSES_MAX) void holdingAlone(status.datanodes).then(setLone, () => setLone(undefined));
+    if (status && status.datanodes.length <= LOSSES_MAX)
+      void holdingAlone(status.datanodes).then(setLone, () => setLone(undefined));
   }, [ids, status?.problems.length]);
-  if (!status) return <>{problem ? <Problem of={problem} /> : <p class="quiet">Asking the cluster</p>}</>;
+  if (!status)
+    return <>{problem ? <Problem of={problem} /> : <p class="quiet">Asking the cluster</p>}</>;
 
   const { om, datanodes, problems, repair } = status;
   const live = datanodes.filter(({ liveness }) => liveness === "live");
@@ -41,7 +43,9 @@ export function Overview({ user }: { user: Account }) {
           <span class="bad">No answer from the server.</span>
         ) : (
           <>
-            <span class={worst === "critical" ? "bad" : worst ? "warning" : "good"}>{verdict(status)}</span>{" "}
+            <span class={worst === "critical" ? "bad" : worst ? "warning" : "good"}>
+              {verdict(status)}
+            </span>{" "}
             <Risk lone={lone} datanodes={datanodes} live={live.length} hasKeys={om?.keys !== 0} />
           </>
         )}
@@ -63,7 +67,8 @@ export function Overview({ user }: { user: Account }) {
         . <Trend day={day.value} />{" "}
         {om && om.keys > 0 && (
           <>
-            {count(om.keys, "object")} in {count(om.buckets, "bucket")} hold <Size bytes={om.bytes} />.{" "}
+            {count(om.keys, "object")} in {count(om.buckets, "bucket")} hold{" "}
+            <Size bytes={om.bytes} />.{" "}
           </>
         )}
         {!!om?.deletion_bytes && (
@@ -77,7 +82,13 @@ export function Overview({ user }: { user: Account }) {
           </>
         )}
       </p>
-      <meter min={0} max={capacity || 1} high={capacity * 0.9} value={capacity - free} aria-label="Used space" />
+      <meter
+        min={0}
+        max={capacity || 1}
+        high={capacity * 0.9}
+        value={capacity - free}
+        aria-label="Used space"
+      />
       {hour.value && <LastHour hour={hour.value} />}
       <h2>{count(datanodes.length, "datanode")}</h2>
       <table>
@@ -96,14 +107,26 @@ export function Overview({ user }: { user: Account }) {
               <td>
                 <Name of={datanode.node || datanode.datanode.id} />
               </td>
-              <td class={datanode.liveness === "live" ? "good" : "bad"}>{liveness(datanode.liveness)}</td>
+              <td class={datanode.liveness === "live" ? "good" : "bad"}>
+                {liveness(datanode.liveness)}
+              </td>
               <td class="number extra">{datanode.containers}</td>
               <td class="number">
                 {datanode.disks.length}
-                {datanode.disks.some((disk) => disk.is_failed) && <span class="bad"> (failed: {datanode.disks.filter((disk) => disk.is_failed).length})</span>}
+                {datanode.disks.some((disk) => disk.is_failed) && (
+                  <span class="bad">
+                    {" "}
+                    (failed: {datanode.disks.filter((disk) => disk.is_failed).length})
+                  </span>
+                )}
               </td>
               <td class="number">
-                <Size bytes={datanode.disks.reduce((sum, disk) => sum + (disk.is_failed ? 0 : disk.available_bytes), 0)} />
+                <Size
+                  bytes={datanode.disks.reduce(
+                    (sum, disk) => sum + (disk.is_failed ? 0 : disk.available_bytes),
+                    0,
+                  )}
+                />
               </td>
             </tr>
           ))}
@@ -118,11 +141,17 @@ export function Overview({ user }: { user: Account }) {
 function verdict({ problems, om, repair, damage }: Status): string {
   if (problems.length === 0) return "Healthy.";
   if (problems[0]!.severity === "warning") return "Works, but needs care.";
-  const isReadable = om && repair?.missing === 0 && !damage?.unreadable_keys.length && !damage?.rows.count;
-  return isReadable ? "Not everything can be written. All data can be read." : "Some data cannot be read.";
+  const isReadable =
+    om && repair?.missing === 0 && !damage?.unreadable_keys.length && !damage?.rows.count;
+  return isReadable
+    ? "Not everything can be written. All data can be read."
+    : "Some data cannot be read.";
 }
 
-/** Says when the disks are full if they go on filling up as today. Nothing if that is far away or not known. */
+/**
+ * Says when the disks are full if they go on filling up as today. Nothing if that is far away or
+ * not known.
+ */
 function Trend({ day }: { day?: History }) {
   const known = day?.periods.filter(({ used_bytes }) => used_bytes !== null) ?? [];
   const [first, last] = [known[0], known.at(-1)];
@@ -131,7 +160,12 @@ function Trend({ day }: { day?: History }) {
   const growth = (last.used_bytes! - first.used_bytes!) / days;
   const left = growth > 0 ? (last.capacity_bytes! - last.used_bytes!) / growth : Infinity;
   if (left > 365) return null;
-  return <span class={left < 14 ? "warning" : ""}>Full in {left < 1 ? "less than a day" : `about ${count(Math.round(left), "day")}`} if it goes on as today.</span>;
+  return (
+    <span class={left < 14 ? "warning" : ""}>
+      Full in {left < 1 ? "less than a day" : `about ${count(Math.round(left), "day")}`} if it goes
+      on as today.
+    </span>
+  );
 }
 
 /** Small charts, and what happened lately. */
@@ -142,14 +176,20 @@ function LastHour({ hour }: { hour: History }) {
     <>
       <h2>Lately</h2>
       <p>
-        {summary(hour)} {server_errors > 0 && <a href="#/activity?status=5xx">Show server errors</a>}{" "}
-        {client_errors > 0 && <a href="#/activity?status=4xx">Show {count(client_errors, "client error")}</a>}
+        {summary(hour)}{" "}
+        {server_errors > 0 && <a href="#/activity?status=5xx">Show server errors</a>}{" "}
+        {client_errors > 0 && (
+          <a href="#/activity?status=4xx">Show {count(client_errors, "client error")}</a>
+        )}
       </p>
-      {hour.total.requests > 0 && hour.periods.length > 1 && <Charts of={[requests, errors, latency]} periods={hour.periods} beside />}
+      {hour.total.requests > 0 && hour.periods.length > 1 && (
+        <Charts of={[requests, errors, latency]} periods={hour.periods} beside />
+      )}
       <p class="quiet">
         {hour.gateways.map(({ name, since_ms }) => (
           <span key={name}>
-            <Name of={name === "this server" ? "The server" : `Gateway ${name}`} /> started {ago(new Date(since_ms))}.{" "}
+            <Name of={name === "this server" ? "The server" : `Gateway ${name}`} /> started{" "}
+            {ago(new Date(since_ms))}.{" "}
           </span>
         ))}
       </p>
@@ -158,11 +198,22 @@ function LastHour({ hour }: { hour: History }) {
 }
 
 /** Says what the loss of one datanode would cost. */
-function Risk({ lone, datanodes, live, hasKeys }: { lone?: string[]; datanodes: Datanode[]; live: number; hasKeys: boolean }) {
+function Risk({
+  lone,
+  datanodes,
+  live,
+  hasKeys,
+}: {
+  lone?: string[];
+  datanodes: Datanode[];
+  live: number;
+  hasKeys: boolean;
+}) {
   if (!hasKeys) return <>Nothing is stored yet.</>;
   if (!lone) return null;
   // The silent ones may hold the other copies.
-  if (live < datanodes.length) return <>{count(datanodes.length - live, "datanode")} missing: do not stop another.</>;
+  if (live < datanodes.length)
+    return <>{count(datanodes.length - live, "datanode")} missing: do not stop another.</>;
   if (lone.length === 0) return <>Can lose one more datanode.</>;
   if (datanodes.length === 1) return <>All data is on one datanode.</>;
   return (
@@ -174,8 +225,14 @@ function Risk({ lone, datanodes, live, hasKeys }: { lone?: string[]; datanodes: 
 
 /** Returns the names of datanodes with data that is nowhere else. */
 async function holdingAlone(datanodes: Datanode[]): Promise<string[]> {
-  const losses = await Promise.all(datanodes.map(({ datanode }) => admin<{ containers: number }>(`/api/v1/datanodes/${datanode.id}/loss`)));
-  return datanodes.filter((_, index) => losses[index]!.containers > 0).map(({ node, datanode }) => node || datanode.id);
+  const losses = await Promise.all(
+    datanodes.map(({ datanode }) =>
+      admin<{ containers: number }>(`/api/v1/datanodes/${datanode.id}/loss`),
+    ),
+  );
+  return datanodes
+    .filter((_, index) => losses[index]!.containers > 0)
+    .map(({ node, datanode }) => node || datanode.id);
 }
 
 function FirstSteps({ url }: { url: string }) {

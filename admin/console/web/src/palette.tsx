@@ -44,7 +44,14 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
   useLayoutEffect(() => {
     dialog.current?.showModal();
     buckets().then(
-      (found) => setAll(found.map(({ name }) => ({ name, kind: "bucket", place: { page: "objects", bucket: name } }))),
+      (found) =>
+        setAll(
+          found.map(({ name }) => ({
+            name,
+            kind: "bucket",
+            place: { page: "objects", bucket: name },
+          })),
+        ),
       // Whoever may not list buckets can still type their names.
       () => {},
     );
@@ -52,8 +59,10 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
   useLayoutEffect(() => {
     setBelow([]);
     const [first = "", ...rest] = text.replace(/^s3:\/\//, "").split("/");
-    // With a slash, the text names a bucket and the beginning of a key. Otherwise it may be a key beside what is open.
-    const [bucket, beginning] = rest.length > 0 ? [first, rest.join("/")] : [place.bucket, (place.prefix ?? "") + first];
+    // With a slash, the text names a bucket and the beginning of a key. Otherwise it may be a key
+    // beside what is open.
+    const [bucket, beginning] =
+      rest.length > 0 ? [first, rest.join("/")] : [place.bucket, (place.prefix ?? "") + first];
     if (!text || !bucket) return;
     let isCurrent = true;
     const show = (page: Awaited<ReturnType<typeof list>>) => {
@@ -61,7 +70,9 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
       const goals = page.entries.slice(0, SHOWN).map(({ key, isFolder }) => ({
         name: `${bucket}/${key}`,
         kind: isFolder ? "folder" : "object",
-        place: isFolder ? { page: "objects", bucket, prefix: key } : { page: "objects", bucket, prefix: folder, key },
+        place: isFolder
+          ? { page: "objects", bucket, prefix: key }
+          : { page: "objects", bucket, prefix: folder, key },
       }));
       if (isCurrent) setBelow(goals);
     };
@@ -70,7 +81,9 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
   }, [text]);
   const goals = pages.map(({ path, name }) => ({ name, kind: "page", place: { page: path } }));
   const words = text.toLowerCase().split(/\s+/);
-  const matching = [...goals, ...all].filter(({ name }) => words.every((word) => name.toLowerCase().includes(word)));
+  const matching = [...goals, ...all].filter(({ name }) =>
+    words.every((word) => name.toLowerCase().includes(word)),
+  );
   const shown = [...matching, ...below].slice(0, SHOWN);
   const current = Math.min(chosen, shown.length - 1);
   const open = (goal?: Goal) => {
@@ -105,7 +118,12 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
       />
       <ul id="goals" role="listbox" aria-label="Found">
         {shown.map((goal, index) => (
-          <li id={`goal${index}`} role="option" aria-selected={index === current} onClick={() => open(goal)}>
+          <li
+            id={`goal${index}`}
+            role="option"
+            aria-selected={index === current}
+            onClick={() => open(goal)}
+          >
             <span class="grow clip">
               <Name of={goal.name} />
             </span>
@@ -113,7 +131,11 @@ function Search({ pages, place, onClose }: Props & { onClose: () => void }) {
           </li>
         ))}
       </ul>
-      {shown.length === 0 && <p class="quiet">No page or bucket is named so. For an object, type its bucket first: photos/2026</p>}
+      {shown.length === 0 && (
+        <p class="quiet">
+          No page or bucket is named so. For an object, type its bucket first: photos/2026
+        </p>
+      )}
     </dialog>
   );
 }

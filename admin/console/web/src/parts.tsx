@@ -58,7 +58,14 @@ export function Copy({ text }: { text: string }) {
   };
   return (
     <span class="copy">
-      <textarea ref={field} readOnly rows={text.split("\n").length} wrap="off" value={text} aria-label="Text to copy" />
+      <textarea
+        ref={field}
+        readOnly
+        rows={text.split("\n").length}
+        wrap="off"
+        value={text}
+        aria-label="Text to copy"
+      />
       <button class="plain" onClick={copy}>
         {isCopied ? "Copied" : "Copy"}
       </button>
@@ -96,7 +103,9 @@ export function Confirm(props: ConfirmProps) {
   );
 }
 
-/** The height of a row. Browsers can show 33 million pixels, which is a million rows of this height. */
+/**
+ * The height of a row. Browsers can show 33 million pixels, which is a million rows of this height.
+ */
 const ROW_PX = 32;
 /** Rows above and below the visible ones, so that fast scrolling shows no gap. */
 const MARGIN = 12;
@@ -132,7 +141,12 @@ export function Rows<T>({ items, head, columns, row, onEnd, empty }: RowsProps<T
   useEffect(() => {
     if (last + 200 >= items.length) onEnd?.();
   }, [last, items.length, onEnd]);
-  const space = (rows: number) => rows > 0 && <tr class="space" aria-hidden="true" style={{ height: `${rows * ROW_PX}px` }}><td colSpan={columns} /></tr>;
+  const space = (rows: number) =>
+    rows > 0 && (
+      <tr class="space" aria-hidden="true" style={{ height: `${rows * ROW_PX}px` }}>
+        <td colSpan={columns} />
+      </tr>
+    );
   return (
     <div class="rows" ref={box} onScroll={look}>
       <table aria-rowcount={items.length + 1}>

@@ -1,4 +1,5 @@
-// What is open, as the address says: `#/objects?bucket=b&prefix=photos/&key=photos/a.jpg`. So Back, reload and links work.
+// What is open, as the address says: `#/objects?bucket=b&prefix=photos/&key=photos/a.jpg`. So Back,
+// reload and links work.
 
 import { useLayoutEffect, useState } from "preact/hooks";
 

@@ -1,4 +1,5 @@
-// Writes a bucket's policy: says what it means while one types, and what is wrong where. The server decides when it is saved.
+// Writes a bucket's policy: says what it means while one types, and what is wrong where. The server
+// decides when it is saved.
 
 import { useRef, useState } from "preact/hooks";
 import { named } from "./actions";
@@ -21,12 +22,22 @@ const TEMPLATES: Template[] = [
   {
     name: "Anyone may read a folder",
     asks: "Folder, such as public/",
-    statement: (bucket, prefix) => ({ Effect: "Allow", Principal: "*", Action: "s3:GetObject", Resource: `${ARN}${bucket}/${prefix}*` }),
+    statement: (bucket, prefix) => ({
+      Effect: "Allow",
+      Principal: "*",
+      Action: "s3:GetObject",
+      Resource: `${ARN}${bucket}/${prefix}*`,
+    }),
   },
   {
     name: "A user may read",
     asks: "Id of the user",
-    statement: (bucket, user) => ({ Effect: "Allow", Principal: { AWS: user }, Action: READ, Resource: [ARN + bucket, `${ARN}${bucket}/*`] }),
+    statement: (bucket, user) => ({
+      Effect: "Allow",
+      Principal: { AWS: user },
+      Action: READ,
+      Resource: [ARN + bucket, `${ARN}${bucket}/*`],
+    }),
   },
   {
     name: "A user may read, store and delete",
@@ -73,15 +84,24 @@ function parse(text: string): { policy?: Policy; note?: Note } {
     const position = /position (\d+)/.exec(message)?.[1];
     const line = /line (\d+)/.exec(message)?.[1];
     const before = position === undefined ? text : text.slice(0, Number(position));
-    const what = message.replace(/^JSON\.parse: |^JSON Parse error: | \(line.*$| in JSON at position.*$| at line .*$| after JSON at.*$/g, "");
-    return { note: { line: line ? Number(line) : before.trimEnd().split("\n").length, text: `This is not JSON: ${what}.` } };
+    const what = message.replace(
+      /^JSON\.parse: |^JSON Parse error: | \(line.*$| in JSON at position.*$| at line .*$| after JSON at.*$/g,
+      "",
+    );
+    return {
+      note: {
+        line: line ? Number(line) : before.trimEnd().split("\n").length,
+        text: `This is not JSON: ${what}.`,
+      },
+    };
   }
 }
 
 /** Finds mistakes that are easy to make. The server finds all. */
 function mistakes(text: string, bucket: string, policy: Policy): Note[] {
   const notes: Note[] = [];
-  const lineOf = (value: string) => text.slice(0, Math.max(0, text.indexOf(JSON.stringify(value)))).split("\n").length;
+  const lineOf = (value: string) =>
+    text.slice(0, Math.max(0, text.indexOf(JSON.stringify(value)))).split("\n").length;
   const note = (value: string, what: string) => notes.push({ line: lineOf(value), text: what });
   const statements = [policy?.Statement ?? []].flat();
   if (statements.length === 0) notes.push({ text: "A policy needs at least one statement." });
@@ -89,9 +109,15 @@ function mistakes(text: string, bucket: string, policy: Policy): Note[] {
     for (const action of [statement?.Action ?? statement?.NotAction ?? []].flat().map(String)) {
       if (named(action).length === 0) note(action, `There is no action ${visible(action)}.`);
     }
-    for (const resource of [statement?.Resource ?? statement?.NotResource ?? []].flat().map(String)) {
+    for (const resource of [statement?.Resource ?? statement?.NotResource ?? []]
+      .flat()
+      .map(String)) {
       const name = resource.startsWith(ARN) ? resource.slice(ARN.length).split("/")[0]! : "";
-      if (name !== bucket && !/[*?$]/.test(name)) note(resource, `${visible(resource)} is not in this bucket. Its names begin with ${ARN}${bucket}`);
+      if (name !== bucket && !/[*?$]/.test(name))
+        note(
+          resource,
+          `${visible(resource)} is not in this bucket. Its names begin with ${ARN}${bucket}`,
+        );
     }
   }
   return notes;
@@ -118,11 +144,21 @@ export function PolicyEditor({ place, bucket, rules, loaded }: Props) {
     if (note) return setRefusal("Mend the JSON first, so that a statement can be added.");
     const added = statement(bucket, answer.trim());
     setRefusal(undefined);
-    setText(written({ Version: "2012-10-17", ...policy, Statement: [...[policy?.Statement ?? []].flat(), added] }));
+    setText(
+      written({
+        Version: "2012-10-17",
+        ...policy,
+        Statement: [...[policy?.Statement ?? []].flat(), added],
+      }),
+    );
     setAnswer("");
   };
   const show = (line: number) => {
-    const start = text.split("\n").slice(0, line - 1).join("\n").length + (line > 1 ? 1 : 0);
+    const start =
+      text
+        .split("\n")
+        .slice(0, line - 1)
+        .join("\n").length + (line > 1 ? 1 : 0);
     field.current?.focus();
     field.current?.setSelectionRange(start, start + text.split("\n")[line - 1]!.length);
   };
@@ -139,11 +175,21 @@ export function PolicyEditor({ place, bucket, rules, loaded }: Props) {
   };
   const save = () => write(bucket, "policy", isEmpty ? undefined : text.trim());
   return (
-    <Form place={place} loaded={loaded} part={({ policy }) => policy} onSave={save} onForget={() => setText(undefined)} verb={isEmpty && rules.policy ? "Delete policy" : "Save"}>
+    <Form
+      place={place}
+      loaded={loaded}
+      part={({ policy }) => policy}
+      onSave={save}
+      onForget={() => setText(undefined)}
+      verb={isEmpty && rules.policy ? "Delete policy" : "Save"}
+    >
       <div class="row end-aligned">
         <label class="field">
           <span>Add a rule</span>
-          <select value={template} onChange={(event) => setTemplate(Number(event.currentTarget.value))}>
+          <select
+            value={template}
+            onChange={(event) => setTemplate(Number(event.currentTarget.value))}
+          >
             {TEMPLATES.map(({ name }, index) => (
               <option value={index}>{name}</option>
             ))}
@@ -172,7 +218,9 @@ export function PolicyEditor({ place, bucket, rules, loaded }: Props) {
       <Problem of={refusal} />
       <div class="beside">
         <div class="editor">
-          <pre aria-hidden="true">{Array.from({ length: lines }, (_, index) => `${index + 1}\n`).join("")}</pre>
+          <pre aria-hidden="true">
+            {Array.from({ length: lines }, (_, index) => `${index + 1}\n`).join("")}
+          </pre>
           <textarea
             ref={field}
             aria-label="Policy as JSON"
@@ -202,10 +250,11 @@ export function PolicyEditor({ place, bucket, rules, loaded }: Props) {
           {isEmpty && <p class="quiet">No policy. Add a rule above, or write one as for AWS.</p>}
           {told.some(({ isPublic }) => isPublic) && isBlocked && (
             <p class="warning">
-              This bucket blocks public access, so a policy that lets everybody in is refused or does not count.{" "}
+              This bucket blocks public access, so a policy that lets everybody in is refused or
+              does not count.{" "}
               <button type="button" class="plain" onClick={open}>
-              Allow a public policy
-            </button>
+                Allow a public policy
+              </button>
             </p>
           )}
         </div>
@@ -217,7 +266,10 @@ export function PolicyEditor({ place, bucket, rules, loaded }: Props) {
 /** A policy as text, with short lists on one line. */
 function written(policy: object): string {
   const list = /\[\n([^[\]{}]+)\n\s*\]/g;
-  return JSON.stringify(policy, null, 2).replace(list, (_, items: string) => `[${items.trim().replace(/\n\s*/g, " ")}]`);
+  return JSON.stringify(policy, null, 2).replace(
+    list,
+    (_, items: string) => `[${items.trim().replace(/\n\s*/g, " ")}]`,
+  );
 }
 
 function pretty(text: string): string {

@@ -1,5 +1,5 @@
-// Shows an object where the browser can do so without running anything of it: pictures, sound, films, PDF, and the beginning of
-// texts and tables.
+// Shows an object where the browser can do so without running anything of it: pictures, sound,
+// films, PDF, and the beginning of texts and tables.
 
 import { parquetMetadataAsync, parquetReadObjects } from "hyparquet";
 import type { ComponentChildren } from "preact";
@@ -15,21 +15,32 @@ const TEXT_BYTES = 64 * 2 ** 10;
 const ROWS = 50;
 /** What must be read whole to be shown may not be longer. */
 const WHOLE_BYTES_MAX = 64 * 2 ** 20;
-const TEXT_TYPE = /^(text\/|application\/(json|xml|yaml|toml|javascript|x-ndjson|x-sh))|\+(json|xml)/;
-const TEXT_NAME = /\.(txt|md|json|ndjson|csv|tsv|log|ya?ml|toml|xml|html?|css|[jt]sx?|py|rs|go|java|c|h|sh|sql|ini|conf)$/i;
+const TEXT_TYPE =
+  /^(text\/|application\/(json|xml|yaml|toml|javascript|x-ndjson|x-sh))|\+(json|xml)/;
+const TEXT_NAME =
+  /\.(txt|md|json|ndjson|csv|tsv|log|ya?ml|toml|xml|html?|css|[jt]sx?|py|rs|go|java|c|h|sh|sql|ini|conf)$/i;
 
 type Props = { bucket: string; name: string; type: string; size: number };
 
 function Picture({ url, name }: { url: string; name: string }) {
   const [isBroken, setBroken] = useState(false);
   if (isBroken) return <p class="quiet">No preview: the browser cannot read this picture.</p>;
-  return <img class="preview" src={url} alt={`Preview of ${visible(name)}`} onError={() => setBroken(true)} />;
+  return (
+    <img
+      class="preview"
+      src={url}
+      alt={`Preview of ${visible(name)}`}
+      onError={() => setBroken(true)}
+    />
+  );
 }
 
 async function media({ bucket, name, type }: Props) {
   const url = await ticketUrl(target(bucket, name));
-  if (type.startsWith("video/")) return <video class="preview" src={url} controls preload="metadata" />;
-  if (type.startsWith("audio/")) return <audio class="preview" src={url} controls preload="metadata" />;
+  if (type.startsWith("video/"))
+    return <video class="preview" src={url} controls preload="metadata" />;
+  if (type.startsWith("audio/"))
+    return <audio class="preview" src={url} controls preload="metadata" />;
   // A scripted picture is as harmless as any other in this place.
   return <Picture url={url} name={name} />;
 }
@@ -39,7 +50,8 @@ export function Preview(props: Props) {
   if (size === 0) return null;
   if (/^(image|video|audio)\//.test(type)) return <Loaded load={() => media(props)} />;
   if (/\.parquet$/i.test(name)) return <Loaded load={() => parquet(props)} />;
-  if ((type === "application/pdf" || /\.pdf$/i.test(name)) && size <= WHOLE_BYTES_MAX) return <Loaded load={() => pdf(props)} />;
+  if ((type === "application/pdf" || /\.pdf$/i.test(name)) && size <= WHOLE_BYTES_MAX)
+    return <Loaded load={() => pdf(props)} />;
   if (TEXT_TYPE.test(type) || TEXT_NAME.test(name)) return <Loaded load={() => text(props)} />;
   return null;
 }
@@ -62,10 +74,18 @@ async function text(props: Props) {
   const { name, type, size } = props;
   const found = await (await read(props, 0, TEXT_BYTES)).text();
   const isWhole = size <= TEXT_BYTES;
-  if (/\.md$/i.test(name) || type.startsWith("text/markdown")) return <Beginning isWhole={isWhole} of={<Markdown text={found} />} />;
+  if (/\.md$/i.test(name) || type.startsWith("text/markdown"))
+    return <Beginning isWhole={isWhole} of={<Markdown text={found} />} />;
   if (/\.[ct]sv$/i.test(name) || type.startsWith("text/csv")) {
     const [head, ...rows] = rowsOf(found, /\.tsv$/i.test(name) ? "\t" : ",", isWhole, ROWS + 1);
-    if (head) return <Table head={head} rows={rows} note={isWhole && rows.length < ROWS ? "" : `The first ${count(rows.length, "row")}.`} />;
+    if (head)
+      return (
+        <Table
+          head={head}
+          rows={rows}
+          note={isWhole && rows.length < ROWS ? "" : `The first ${count(rows.length, "row")}.`}
+        />
+      );
   }
   const whole = (
     <pre class="preview" tabIndex={0} role="region" aria-label="Preview">
@@ -86,17 +106,25 @@ function Beginning({ isWhole, of: shown }: { isWhole: boolean; of: ComponentChil
 
 /** Reads the end of the file, which says where everything is, and then the first rows alone. */
 async function parquet(props: Props) {
-  const slice = async (start: number, end = props.size) => (await read(props, start, end)).arrayBuffer();
+  const slice = async (start: number, end = props.size) =>
+    (await read(props, start, end)).arrayBuffer();
   const file = { byteLength: props.size, slice };
   const metadata = await parquetMetadataAsync(file);
   // Its first rows come with their whole group.
-  if (Number(metadata.row_groups[0]?.total_byte_size ?? 0) > WHOLE_BYTES_MAX) throw new Error("The first group of rows is too long for a preview.");
+  if (Number(metadata.row_groups[0]?.total_byte_size ?? 0) > WHOLE_BYTES_MAX)
+    throw new Error("The first group of rows is too long for a preview.");
   const rows = await parquetReadObjects({ file, metadata, rowStart: 0, rowEnd: ROWS });
   const head = metadata.schema.filter((column) => !column.num_children).map(({ name }) => name);
   const columns = rows[0] ? Object.keys(rows[0]) : head;
   const total = Number(metadata.num_rows);
   const note = total > rows.length ? `The first ${rows.length} of ${count(total, "row")}.` : "";
-  return <Table head={columns} rows={rows.map((row) => columns.map((column) => cell(row[column])))} note={note} />;
+  return (
+    <Table
+      head={columns}
+      rows={rows.map((row) => columns.map((column) => cell(row[column])))}
+      note={note}
+    />
+  );
 }
 
 function cell(value: unknown): string {

@@ -9,7 +9,10 @@ export function Problems({ of: { problems } }: { of: Status }) {
     <ul class="problems">
       {problems.map(({ severity, what, action }) => (
         <li key={what}>
-          <strong class={severity === "critical" ? "bad" : "warning"}>{severity === "critical" ? "Critical" : "Warning"}</strong>: <Name of={what} />
+          <strong class={severity === "critical" ? "bad" : "warning"}>
+            {severity === "critical" ? "Critical" : "Warning"}
+          </strong>
+          : <Name of={what} />
           <br />
           <span class="quiet">
             What to do: <Name of={action} />

@@ -1,5 +1,5 @@
-// Who may use a bucket, in sentences: from its policy, its grants (ACL), its owner rules and its block of public access.
-// Only for people. The server decides each request by itself.
+// Who may use a bucket, in sentences: from its policy, its grants (ACL), its owner rules and its
+// block of public access. Only for people. The server decides each request by itself.
 
 import { Failure, field, s3, target } from "./api";
 import { BUCKET_ACTIONS, OBJECT_ACTIONS, named } from "./actions";
@@ -20,8 +20,18 @@ type Statement = {
 };
 export type Policy = { Version?: string; Statement?: Statement | Statement[] };
 
-export type Grant = { kind: "CanonicalUser" | "Group"; who: string; name: string; permission: string };
-export const BLOCKS = ["BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"] as const;
+export type Grant = {
+  kind: "CanonicalUser" | "Group";
+  who: string;
+  name: string;
+  permission: string;
+};
+export const BLOCKS = [
+  "BlockPublicAcls",
+  "IgnorePublicAcls",
+  "BlockPublicPolicy",
+  "RestrictPublicBuckets",
+] as const;
 export type Block = Record<(typeof BLOCKS)[number], boolean>;
 export type Rules = {
   owner: { id: string; name: string };
@@ -45,17 +55,28 @@ export async function rulesOf(bucket: string): Promise<Rules> {
   };
   const [text, status, acl, controls, blocked] = await Promise.all([
     policy(),
-    ...["policyStatus", "acl", "ownershipControls", "publicAccessBlock"].map((kind) => read(bucket, kind)),
+    ...["policyStatus", "acl", "ownershipControls", "publicAccessBlock"].map((kind) =>
+      read(bucket, kind),
+    ),
   ]);
-  const of = (document: Document | undefined, name: string) => (document ? field(document, name) : "");
+  const of = (document: Document | undefined, name: string) =>
+    document ? field(document, name) : "";
   const grants = [...(acl?.querySelectorAll("Grant") ?? [])].map((grant): Grant => {
     const group = field(grant, "URI");
     const who = group || field(grant, "ID");
     const kind = group ? "Group" : "CanonicalUser";
-    return { kind, who, name: field(grant, "DisplayName") || who, permission: field(grant, "Permission") };
+    return {
+      kind,
+      who,
+      name: field(grant, "DisplayName") || who,
+      permission: field(grant, "Permission"),
+    };
   });
   return {
-    owner: { id: of(acl, "Owner > ID"), name: of(acl, "Owner > DisplayName") || of(acl, "Owner > ID") },
+    owner: {
+      id: of(acl, "Owner > ID"),
+      name: of(acl, "Owner > DisplayName") || of(acl, "Owner > ID"),
+    },
     policy: text,
     isPolicyPublic: of(status, "IsPublic") === "true",
     grants,
@@ -106,11 +127,16 @@ const NAMED = 4;
 
 function verbs(actions: string[], place: string): string {
   const found = actions.map((action) => VERBS.findIndex(([pattern]) => pattern.test(action)));
-  const phrases = [...new Set(found)].sort((a, b) => a - b).map((index) => VERBS[index]![1]).filter(Boolean);
+  const phrases = [...new Set(found)]
+    .sort((a, b) => a - b)
+    .map((index) => VERBS[index]![1])
+    .filter(Boolean);
   if (phrases.length === 0) return "";
   // "read, store and delete objects" reads better than to repeat the noun.
   const plain = phrases.filter((phrase) => /^\w+ objects$/.test(phrase));
-  const short = plain.length ? [`${joined(plain.map((phrase) => phrase.split(" ")[0]!))} objects`] : [];
+  const short = plain.length
+    ? [`${joined(plain.map((phrase) => phrase.split(" ")[0]!))} objects`]
+    : [];
   const all = [...short, ...phrases.filter((phrase) => !plain.includes(phrase))];
   const told = joined(all.length > NAMED ? [...all.slice(0, NAMED - 1), "more"] : all);
   return place && !plain.length ? `${told} of objects${place}` : told + place;
@@ -123,19 +149,31 @@ function deeds(actions: string[], possible: string[], place: string): string {
     if (isWhole && !place) return "do everything";
     return `do everything with ${possible.length === BUCKET_ACTIONS.length ? "the bucket itself" : `objects${place}`}`;
   }
-  const ofObjects = verbs(actions.filter((action) => OBJECT_ACTIONS.includes(action)), place);
-  const ofBucket = verbs(actions.filter((action) => BUCKET_ACTIONS.includes(action)), "");
+  const ofObjects = verbs(
+    actions.filter((action) => OBJECT_ACTIONS.includes(action)),
+    place,
+  );
+  const ofBucket = verbs(
+    actions.filter((action) => BUCKET_ACTIONS.includes(action)),
+    "",
+  );
   return [ofObjects, ofBucket].filter(Boolean).join(", and ") || "do nothing that counts";
 }
 
 function where(bucket: string, resources: string[]): string {
   const paths = resources.map((arn) => arn.replace(/^arn:aws:s3:::/, ""));
-  const keys = paths.filter((path) => path.includes("/")).map((path) => (path.startsWith(`${bucket}/`) ? path.slice(bucket.length + 1) : path));
+  const keys = paths
+    .filter((path) => path.includes("/"))
+    .map((path) => (path.startsWith(`${bucket}/`) ? path.slice(bucket.length + 1) : path));
   if (keys.length === 0 || keys.includes("*") || paths.includes("*")) return "";
   const places = keys.map((key) => {
     const prefix = key.replace(/\*$/, "");
     if (/[*?]/.test(prefix)) return `at ${visible(key)}`;
-    return prefix === key ? `named ${visible(key)}` : prefix.endsWith("/") ? `under ${visible(prefix)}` : `whose names begin with ${visible(prefix)}`;
+    return prefix === key
+      ? `named ${visible(key)}`
+      : prefix.endsWith("/")
+        ? `under ${visible(prefix)}`
+        : `whose names begin with ${visible(prefix)}`;
   });
   return ` ${joined(places)}`;
 }
@@ -164,38 +202,71 @@ function people(principal: Statement["Principal"], names: Record<string, string>
   const all = Object.values(principal).flatMap(list);
   if (all.includes("*")) return ["*"];
   return all.map((name) => {
-    const id = name.replace(/^arn:aws:iam::([^:]*):(root|user\/)/, (_, account, kind) => (kind === "root" ? account : ""));
+    const id = name.replace(/^arn:aws:iam::([^:]*):(root|user\/)/, (_, account, kind) =>
+      kind === "root" ? account : "",
+    );
     return visible(names[id] ?? id);
   });
 }
 
 /** Says what a policy does. Parts that make no sense are left to the server, which refuses them. */
-export function policySentences(bucket: string, policy: Policy, names: Record<string, string>): Sentence[] {
-  const statements = Array.isArray(policy?.Statement) ? policy.Statement : policy?.Statement ? [policy.Statement] : [];
-  return statements.filter((statement) => statement && typeof statement === "object").map((statement, index) => {
-    const isDenial = statement.Effect === "Deny";
-    const resources = list(statement.Resource ?? statement.NotResource);
-    const all = [
-      ...(statement.NotResource || resources.some((arn) => !arn.includes("/")) ? BUCKET_ACTIONS : []),
-      ...(statement.NotResource || resources.some((arn) => /[/*]/.test(arn.replace(/^arn:aws:s3:::/, ""))) ? OBJECT_ACTIONS : []),
-    ];
-    const chosen = new Set(list(statement.Action ?? statement.NotAction).flatMap((text) => named(text, all)));
-    const actions = all.filter((action) => chosen.has(action) !== !!statement.NotAction);
-    const conditions = Object.entries(statement.Condition ?? {}).flatMap(condition);
-    const who = people(statement.Principal ?? statement.NotPrincipal, names);
-    const isEverybody = who[0] === "*" && !statement.NotPrincipal;
-    const subject = statement.NotPrincipal ? `${isDenial ? "Nobody" : "Everybody"} but ${joined(who)}` : isEverybody ? (isDenial ? "Nobody" : "Anyone") : joined(who) || "Nobody";
-    const may = isDenial && !isEverybody && !statement.NotPrincipal ? "may not" : "may";
-    const place = statement.NotResource ? ` that are not${where(bucket, resources)}` : where(bucket, resources);
-    const what = deeds(actions, all, place).replace(/^do everything/, isDenial ? "do anything" : "do everything");
-    const limits = conditions.length ? ` ${joined(conditions)}` : "";
-    return {
-      text: `${subject} ${may} ${what}${limits}.`,
-      isPublic: isEverybody && !isDenial && !conditions.some((text) => text.startsWith("from ") && !text.startsWith("from anywhere")),
-      isDenial,
-      source: `Policy, statement ${index + 1}${statement.Sid ? ` (${visible(String(statement.Sid))})` : ""}`,
-    };
-  });
+export function policySentences(
+  bucket: string,
+  policy: Policy,
+  names: Record<string, string>,
+): Sentence[] {
+  const statements = Array.isArray(policy?.Statement)
+    ? policy.Statement
+    : policy?.Statement
+      ? [policy.Statement]
+      : [];
+  return statements
+    .filter((statement) => statement && typeof statement === "object")
+    .map((statement, index) => {
+      const isDenial = statement.Effect === "Deny";
+      const resources = list(statement.Resource ?? statement.NotResource);
+      const all = [
+        ...(statement.NotResource || resources.some((arn) => !arn.includes("/"))
+          ? BUCKET_ACTIONS
+          : []),
+        ...(statement.NotResource ||
+        resources.some((arn) => /[/*]/.test(arn.replace(/^arn:aws:s3:::/, "")))
+          ? OBJECT_ACTIONS
+          : []),
+      ];
+      const chosen = new Set(
+        list(statement.Action ?? statement.NotAction).flatMap((text) => named(text, all)),
+      );
+      const actions = all.filter((action) => chosen.has(action) !== !!statement.NotAction);
+      const conditions = Object.entries(statement.Condition ?? {}).flatMap(condition);
+      const who = people(statement.Principal ?? statement.NotPrincipal, names);
+      const isEverybody = who[0] === "*" && !statement.NotPrincipal;
+      const subject = statement.NotPrincipal
+        ? `${isDenial ? "Nobody" : "Everybody"} but ${joined(who)}`
+        : isEverybody
+          ? isDenial
+            ? "Nobody"
+            : "Anyone"
+          : joined(who) || "Nobody";
+      const may = isDenial && !isEverybody && !statement.NotPrincipal ? "may not" : "may";
+      const place = statement.NotResource
+        ? ` that are not${where(bucket, resources)}`
+        : where(bucket, resources);
+      const what = deeds(actions, all, place).replace(
+        /^do everything/,
+        isDenial ? "do anything" : "do everything",
+      );
+      const limits = conditions.length ? ` ${joined(conditions)}` : "";
+      return {
+        text: `${subject} ${may} ${what}${limits}.`,
+        isPublic:
+          isEverybody &&
+          !isDenial &&
+          !conditions.some((text) => text.startsWith("from ") && !text.startsWith("from anywhere")),
+        isDenial,
+        source: `Policy, statement ${index + 1}${statement.Sid ? ` (${visible(String(statement.Sid))})` : ""}`,
+      };
+    });
 }
 
 export const GROUPS: Record<string, string> = {
@@ -225,7 +296,10 @@ export function sentences(bucket: string, rules: Rules): Sentence[] {
   } catch {
     // The server keeps no such policy.
   }
-  const names = Object.fromEntries([...rules.grants.map(({ who, name }) => [who, name]), [rules.owner.id, rules.owner.name]]);
+  const names = Object.fromEntries([
+    ...rules.grants.map(({ who, name }) => [who, name]),
+    [rules.owner.id, rules.owner.name],
+  ]);
   const ofPolicy = policySentences(bucket, policy, names).map((sentence) => ({
     ...sentence,
     ignored:
@@ -241,7 +315,10 @@ export function sentences(bucket: string, rules: Rules): Sentence[] {
       isPublic: isForEverybody(grant),
       isDenial: false,
       source: "Grant",
-      ignored: isAclPublic && rules.block.IgnorePublicAcls ? "Does not count: the grants let everybody in, and this bucket blocks that" : undefined,
+      ignored:
+        isAclPublic && rules.block.IgnorePublicAcls
+          ? "Does not count: the grants let everybody in, and this bucket blocks that"
+          : undefined,
     }));
   return [...ofPolicy, ...ofGrants];
 }
@@ -252,5 +329,7 @@ export function verdict(all: Sentence[], owner: string): string {
   const open = allowed.filter(({ isPublic }) => isPublic);
   const told = open.length ? open : allowed;
   if (told.length === 0) return `Only ${visible(owner)} may use it.`;
-  return told.length > 2 ? `${told[0]!.text} ${told.length - 1} more rules let others in.` : told.map(({ text }) => text).join(" ");
+  return told.length > 2
+    ? `${told[0]!.text} ${told.length - 1} more rules let others in.`
+    : told.map(({ text }) => text).join(" ");
 }

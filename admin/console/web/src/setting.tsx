@@ -1,4 +1,5 @@
-// What all settings of a bucket share: reading and writing S3's documents, and a line that says how it is now and opens a form.
+// What all settings of a bucket share: reading and writing S3's documents, and a line that says how
+// it is now and opens a form.
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
@@ -11,14 +12,18 @@ export async function read(bucket: string, kind: string): Promise<Document | und
   try {
     return xml(await (await s3(target(bucket, "", { [kind]: "" }))).text());
   } catch (error) {
-    if (error instanceof Failure && error.status === 404 && error.code !== "NoSuchBucket") return undefined;
+    if (error instanceof Failure && error.status === 404 && error.code !== "NoSuchBucket")
+      return undefined;
     throw error;
   }
 }
 
 /** Writes a document of a bucket's configuration, or deletes it if there is none. */
 export async function write(bucket: string, kind: string, body?: string) {
-  await s3(target(bucket, "", { [kind]: "" }), { method: body === undefined ? "DELETE" : "PUT", body });
+  await s3(target(bucket, "", { [kind]: "" }), {
+    method: body === undefined ? "DELETE" : "PUT",
+    body,
+  });
 }
 
 export type Tree = string | number | boolean | undefined | Tree[] | { [name: string]: Tree };
@@ -46,7 +51,11 @@ export type Loaded<T> = {
 /** Loads something when the page opens. */
 export function useLoaded<T>(load: () => Promise<T>): Loaded<T> {
   const [state, setState] = useState<{ value?: T; problem?: unknown }>({});
-  const reload = () => load().then((value) => setState({ value }), (problem) => setState({ problem }));
+  const reload = () =>
+    load().then(
+      (value) => setState({ value }),
+      (problem) => setState({ problem }),
+    );
   useEffect(() => void reload(), []);
   return { ...state, reload, load };
 }
@@ -57,7 +66,11 @@ type HeadProps = { bucket: string; page: string; prefix?: string; deleted?: stri
 export function BucketHead({ bucket, page, prefix = "", deleted, name }: HeadProps) {
   const pages = { objects: "Objects", bucket: "Settings", access: "Access" };
   const folders = prefix.split("/").slice(0, -1);
-  const steps = folders.map((folder, index) => ({ name: folder, prefix: `${folders.slice(0, index + 1).join("/")}/`, key: "" }));
+  const steps = folders.map((folder, index) => ({
+    name: folder,
+    prefix: `${folders.slice(0, index + 1).join("/")}/`,
+    key: "",
+  }));
   if (name) steps.push({ name, prefix, key: prefix + name });
   return (
     <header class="row head">
@@ -77,7 +90,11 @@ export function BucketHead({ bucket, page, prefix = "", deleted, name }: HeadPro
       <span class="grow" />
       <span class="pages">
         {Object.entries(pages).map(([path, name]) => (
-          <a class="button plain" href={address({ page: path, bucket })} aria-current={path === page ? "page" : undefined}>
+          <a
+            class="button plain"
+            href={address({ page: path, bucket })}
+            aria-current={path === page ? "page" : undefined}
+          >
             {name}
           </a>
         ))}
@@ -143,7 +160,10 @@ type FormProps<T> = {
   children: ComponentChildren;
 };
 
-/** A form for a setting. Before it saves, it reads the setting again, and asks if somebody else has changed it. */
+/**
+ * A form for a setting. Before it saves, it reads the setting again, and asks if somebody else has
+ * changed it.
+ */
 export function Form<T>(props: FormProps<T>) {
   const [round, setRound] = useState(0);
   return <OpenForm key={round} {...props} onNext={() => setRound(round + 1)} />;
@@ -151,11 +171,22 @@ export function Form<T>(props: FormProps<T>) {
 
 /** Returns a value that may contain parts of documents as text, to compare it. */
 function compared(value: unknown): string | undefined {
-  return JSON.stringify(value, (_, part) => (part instanceof Node ? new XMLSerializer().serializeToString(part) : part));
+  return JSON.stringify(value, (_, part) =>
+    part instanceof Node ? new XMLSerializer().serializeToString(part) : part,
+  );
 }
 
 /** The form until it closes or loads the new state. */
-function OpenForm<T>({ place, loaded, part = (value) => value, onSave, onForget, onNext, verb = "Save", children }: FormProps<T> & { onNext: () => void }) {
+function OpenForm<T>({
+  place,
+  loaded,
+  part = (value) => value,
+  onSave,
+  onForget,
+  onNext,
+  verb = "Save",
+  children,
+}: FormProps<T> & { onNext: () => void }) {
   const [isBusy, setBusy] = useState(false);
   const [problem, setProblem] = useState<unknown>();
   const [isOutdated, setOutdated] = useState(false);
@@ -194,16 +225,25 @@ function OpenForm<T>({ place, loaded, part = (value) => value, onSave, onForget,
     onNext();
   };
   return (
-    <form ref={form} onSubmit={submit} onKeyDown={(event) => event.key === "Escape" && !(event.target instanceof HTMLTextAreaElement) && close()}>
+    <form
+      ref={form}
+      onSubmit={submit}
+      onKeyDown={(event) =>
+        event.key === "Escape" && !(event.target instanceof HTMLTextAreaElement) && close()
+      }
+    >
       {children}
       {isOutdated && (
         <p class="warning" role="alert">
-          This setting has changed since you opened it. Saving replaces that change. Loading the new state drops what you entered here.
+          This setting has changed since you opened it. Saving replaces that change. Loading the new
+          state drops what you entered here.
         </p>
       )}
       <Problem of={problem} />
       <p class="row">
-        <button disabled={isBusy}>{isBusy ? "Saving" : isOutdated ? `${verb} anyway` : verb}</button>
+        <button disabled={isBusy}>
+          {isBusy ? "Saving" : isOutdated ? `${verb} anyway` : verb}
+        </button>
         {isOutdated && (
           <button type="button" class="plain" onClick={restart}>
             Load the new state
@@ -218,7 +258,15 @@ function OpenForm<T>({ place, loaded, part = (value) => value, onSave, onForget,
 }
 
 /** A field with its name above it, and what it is for below. */
-export function Field({ name, about, children }: { name: string; about?: ComponentChildren; children: ComponentChildren }) {
+export function Field({
+  name,
+  about,
+  children,
+}: {
+  name: string;
+  about?: ComponentChildren;
+  children: ComponentChildren;
+}) {
   return (
     <label class="field">
       <span>{name}</span>
@@ -228,8 +276,21 @@ export function Field({ name, about, children }: { name: string; about?: Compone
   );
 }
 
-/** A field that offers texts by their values. It begins with `chosen` and then belongs to the person. */
-export function Choice({ name, label, options, chosen }: { name: string; label?: string; options: Record<string, string>; chosen?: string }) {
+/**
+ * A field that offers texts by their values. It begins with `chosen` and then belongs to the
+ * person.
+ */
+export function Choice({
+  name,
+  label,
+  options,
+  chosen,
+}: {
+  name: string;
+  label?: string;
+  options: Record<string, string>;
+  chosen?: string;
+}) {
   return (
     <select name={name} aria-label={label}>
       {Object.entries(options).map(([value, text]) => (
@@ -248,5 +309,7 @@ export function text(fields: FormData, name: string): string {
 
 /** The words of a field, whatever separates them. */
 export function words(fields: FormData, name: string): string[] {
-  return text(fields, name).split(/[\s,]+/).filter(Boolean);
+  return text(fields, name)
+    .split(/[\s,]+/)
+    .filter(Boolean);
 }

@@ -1,18 +1,34 @@
-// The settings of a bucket that decide what happens to its objects. Who may use them is on the page Access.
+// The settings of a bucket that decide what happens to its objects. Who may use them is on the page
+// Access.
 
 import { useState } from "preact/hooks";
 import { admin, decoded, field, s3, target, versioning, xml } from "./api";
 import { count, joined, size, visible } from "./format";
 import { Confirm, Name } from "./parts";
 import type { Place } from "./place";
-import { Choice, Field, Form, type Loaded, Setting, type Tree, element, read, text, useLoaded, words, write } from "./setting";
+import {
+  Choice,
+  Field,
+  Form,
+  type Loaded,
+  Setting,
+  type Tree,
+  element,
+  read,
+  text,
+  useLoaded,
+  words,
+  write,
+} from "./setting";
 import { TagFields, tagging } from "./tags";
 
 type Props = { place: Place; bucket: string };
 
 const VERSIONING = {
-  Enabled: "Kept. What is overwritten or deleted can come back, and takes space until it is deleted for good.",
-  Suspended: "The versions there are stay, but no new ones are kept. What is overwritten or deleted now is gone.",
+  Enabled:
+    "Kept. What is overwritten or deleted can come back, and takes space until it is deleted for good.",
+  Suspended:
+    "The versions there are stay, but no new ones are kept. What is overwritten or deleted now is gone.",
   "": "Not kept. What is overwritten or deleted is gone.",
 };
 
@@ -22,7 +38,11 @@ export function Versions({ place, bucket }: Props) {
   const [isAsking, setAsking] = useState(false);
   const isKept = state === "Enabled";
   const change = () =>
-    write(bucket, "versioning", element("VersioningConfiguration", { Status: isKept ? "Suspended" : "Enabled" }))
+    write(
+      bucket,
+      "versioning",
+      element("VersioningConfiguration", { Status: isKept ? "Suspended" : "Enabled" }),
+    )
       .then(() => setRefusal(undefined))
       .then(reload)
       .catch(setRefusal);
@@ -52,7 +72,10 @@ export function Versions({ place, bucket }: Props) {
           }}
           onNo={() => setAsking(false)}
         >
-          <p>What is overwritten or deleted from then on cannot come back. The versions there are stay.</p>
+          <p>
+            What is overwritten or deleted from then on cannot come back. The versions there are
+            stay.
+          </p>
         </Confirm>
       )}
     </>
@@ -85,15 +108,33 @@ export function Lock({ place, bucket }: Props) {
   const save = async (fields: FormData) => {
     const mode = text(fields, "mode");
     const retention = { Mode: mode, [text(fields, "unit")]: text(fields, "length") };
-    const body: Tree = { ObjectLockEnabled: "Enabled", Rule: mode ? { DefaultRetention: retention } : undefined };
+    const body: Tree = {
+      ObjectLockEnabled: "Enabled",
+      Rule: mode ? { DefaultRetention: retention } : undefined,
+    };
     await write(bucket, "object-lock", element("ObjectLockConfiguration", body));
   };
   return (
-    <Setting place={place} id="lock" title="Locked objects" now={value && now} problem={problem} verb={document ? "Change" : "Lock objects"}>
+    <Setting
+      place={place}
+      id="lock"
+      title="Locked objects"
+      now={value && now}
+      problem={problem}
+      verb={document ? "Change" : "Lock objects"}
+    >
       <Form place={place} loaded={loaded} onSave={save} onForget={() => setChosen(undefined)}>
-        {!document && <p class="warning">This cannot be turned off again. The bucket then always keeps old versions.</p>}
+        {!document && (
+          <p class="warning">
+            This cannot be turned off again. The bucket then always keeps old versions.
+          </p>
+        )}
         <Field name="New objects">
-          <select name="mode" value={chosen ?? mode} onChange={(event) => setChosen(event.currentTarget.value)}>
+          <select
+            name="mode"
+            value={chosen ?? mode}
+            onChange={(event) => setChosen(event.currentTarget.value)}
+          >
             {Object.entries(MODES).map(([value, text]) => (
               <option value={value}>{text}</option>
             ))}
@@ -123,7 +164,13 @@ export type Usage = {
   used_bytes: number;
   replication: "One" | "Three" | null;
   source: [string, string] | null;
-  hidden: { noncurrent: number; noncurrent_bytes: number; delete_markers: number; uploads: number; upload_bytes: number };
+  hidden: {
+    noncurrent: number;
+    noncurrent_bytes: number;
+    delete_markers: number;
+    uploads: number;
+    upload_bytes: number;
+  };
 };
 
 const UNITS = ["bytes", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -132,7 +179,9 @@ type UsageProps = { place: Place; usage: Usage; loaded: Loaded<Usage> };
 
 export function Limit({ place, usage, loaded }: UsageProps) {
   const { bytes, count: keys } = usage.quota;
-  const bounds = [bytes !== null && size(bytes), keys !== null && count(keys, "object")].filter(Boolean);
+  const bounds = [bytes !== null && size(bytes), keys !== null && count(keys, "object")].filter(
+    Boolean,
+  );
   let unit = bytes ? 0 : 3;
   let number = bytes;
   for (; number && number % 1024 === 0 && unit < UNITS.length - 1; unit += 1) number /= 1024;
@@ -151,20 +200,41 @@ export function Limit({ place, usage, loaded }: UsageProps) {
       place={place}
       id="limit"
       title="Limit"
-      now={bounds.length ? `At most ${bounds.join(" and ")}. Old versions count for the size. Beyond that, uploads are refused.` : "None."}
+      now={
+        bounds.length
+          ? `At most ${bounds.join(" and ")}. Old versions count for the size. Beyond that, uploads are refused.`
+          : "None."
+      }
       verb={bounds.length ? "Change" : "Set a limit"}
     >
       <Form place={place} loaded={loaded} part={({ quota }) => quota} onSave={save}>
         <div class="row">
           <Field name="Size">
-            <input name="bytes" type="number" min={0} step="any" placeholder="no limit" defaultValue={String(number ?? "")} />
+            <input
+              name="bytes"
+              type="number"
+              min={0}
+              step="any"
+              placeholder="no limit"
+              defaultValue={String(number ?? "")}
+            />
           </Field>
           <Field name="Unit">
-            <Choice name="unit" options={Object.fromEntries(UNITS.map((unit) => [unit, unit]))} chosen={UNITS[unit]} />
+            <Choice
+              name="unit"
+              options={Object.fromEntries(UNITS.map((unit) => [unit, unit]))}
+              chosen={UNITS[unit]}
+            />
           </Field>
         </div>
         <Field name="Objects">
-          <input name="count" type="number" min={0} placeholder="no limit" defaultValue={String(keys ?? "")} />
+          <input
+            name="count"
+            type="number"
+            min={0}
+            placeholder="no limit"
+            defaultValue={String(keys ?? "")}
+          />
         </Field>
       </Form>
     </Setting>
@@ -174,14 +244,23 @@ export function Limit({ place, usage, loaded }: UsageProps) {
 const COPIES = { One: "on one datanode", Three: "on three datanodes" };
 
 export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: string }) {
-  const { value } = useLoaded(() => Promise.all([admin<{ default_replication: "One" | "Three" }>("/api/v1/om"), admin<unknown[]>("/api/v1/datanodes")]));
+  const { value } = useLoaded(() =>
+    Promise.all([
+      admin<{ default_replication: "One" | "Three" }>("/api/v1/om"),
+      admin<unknown[]>("/api/v1/datanodes"),
+    ]),
+  );
   const [om, datanodes = []] = value ?? [];
   const present = usage.replication ?? om?.default_replication;
   // With fewer datanodes, each upload would fail.
   const hasThree = datanodes.length >= 3;
   const offered = hasThree ? COPIES : { One: COPIES.One };
   const save = async (fields: FormData) => {
-    await admin("/api/v1/replication", { bucket, replication: text(fields, "copies") || null }, "PUT");
+    await admin(
+      "/api/v1/replication",
+      { bucket, replication: text(fields, "copies") || null },
+      "PUT",
+    );
   };
   const now = `New objects are stored ${COPIES[present ?? "One"]}. ${
     present === "Three" ? "Any two of these can be lost." : "If its disk is lost, so are they."
@@ -189,15 +268,29 @@ export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: 
   return (
     <Setting place={place} id="copies" title="Copies" now={present && now} verb="Change">
       <Form place={place} loaded={loaded} part={({ replication }) => replication} onSave={save}>
-        <Field name="New objects" about={`Objects that are there stay as they are.${hasThree ? "" : " Three copies need three datanodes."}`}>
-          <Choice name="copies" options={{ "": `as in all buckets: ${om && COPIES[om.default_replication]}`, ...offered }} chosen={usage.replication ?? ""} />
+        <Field
+          name="New objects"
+          about={`Objects that are there stay as they are.${hasThree ? "" : " Three copies need three datanodes."}`}
+        >
+          <Choice
+            name="copies"
+            options={{
+              "": `as in all buckets: ${om && COPIES[om.default_replication]}`,
+              ...offered,
+            }}
+            chosen={usage.replication ?? ""}
+          />
         </Field>
       </Form>
     </Setting>
   );
 }
 
-const CIPHERS = { "": "as they come, unless their client encrypts them", AES256: "encrypted, with the store's own key", "aws:kms": "encrypted, with a key that has a name" };
+const CIPHERS = {
+  "": "as they come, unless their client encrypts them",
+  AES256: "encrypted, with the store's own key",
+  "aws:kms": "encrypted, with a key that has a name",
+};
 
 export function Encryption({ place, bucket }: Props) {
   const loaded = useLoaded(async () => ({ document: await read(bucket, "encryption") }));
@@ -210,31 +303,56 @@ export function Encryption({ place, bucket }: Props) {
   const save = async (fields: FormData) => {
     const cipher = text(fields, "cipher");
     const rule = {
-      ApplyServerSideEncryptionByDefault: { SSEAlgorithm: cipher, KMSMasterKeyID: text(fields, "key") || undefined },
+      ApplyServerSideEncryptionByDefault: {
+        SSEAlgorithm: cipher,
+        KMSMasterKeyID: text(fields, "key") || undefined,
+      },
       BucketKeyEnabled: bucketKey || undefined,
     };
-    await write(bucket, "encryption", cipher ? element("ServerSideEncryptionConfiguration", { Rule: rule }) : undefined);
+    await write(
+      bucket,
+      "encryption",
+      cipher ? element("ServerSideEncryptionConfiguration", { Rule: rule }) : undefined,
+    );
   };
   const now = cipher ? (
     <>
       New objects are encrypted{key && " with the key "}
-      {key && <Name of={key} />}. Without the server’s file <code>cluster.json</code> nobody can read them: keep a copy.
+      {key && <Name of={key} />}. Without the server’s file <code>cluster.json</code> nobody can
+      read them: keep a copy.
     </>
   ) : (
     "New objects are stored as they come, unless their client asks for more."
   );
   return (
-    <Setting place={place} id="encryption" title="Encryption" now={value && now} problem={problem} verb="Change">
+    <Setting
+      place={place}
+      id="encryption"
+      title="Encryption"
+      now={value && now}
+      problem={problem}
+      verb="Change"
+    >
       <Form place={place} loaded={loaded} onSave={save} onForget={() => setChosen(undefined)}>
-        <Field name="New objects are stored" about="Objects that are there stay as they are. Whoever may read an object reads it as before.">
-          <select name="cipher" value={chosen ?? cipher} onChange={(event) => setChosen(event.currentTarget.value)}>
+        <Field
+          name="New objects are stored"
+          about="Objects that are there stay as they are. Whoever may read an object reads it as before."
+        >
+          <select
+            name="cipher"
+            value={chosen ?? cipher}
+            onChange={(event) => setChosen(event.currentTarget.value)}
+          >
             {Object.entries(CIPHERS).map(([value, text]) => (
               <option value={value}>{text}</option>
             ))}
           </select>
         </Field>
         {(chosen ?? cipher) === "aws:kms" && (
-          <Field name="Name of the key" about="An operator makes keys: ferrozone admin encryption-key create NAME">
+          <Field
+            name="Name of the key"
+            about="An operator makes keys: ferrozone admin encryption-key create NAME"
+          >
             <input name="key" defaultValue={key} spellcheck={false} />
           </Field>
         )}
@@ -247,8 +365,13 @@ type Unfinished = { key: string; id: string };
 
 /** Lists uploads that were begun and neither completed nor aborted, a thousand at most. */
 async function unfinished(bucket: string): Promise<Unfinished[]> {
-  const document = xml(await (await s3(target(bucket, "", { uploads: "", "encoding-type": "url" }))).text());
-  return [...document.querySelectorAll("Upload")].map((upload) => ({ key: decoded(upload, "Key"), id: field(upload, "UploadId") }));
+  const document = xml(
+    await (await s3(target(bucket, "", { uploads: "", "encoding-type": "url" }))).text(),
+  );
+  return [...document.querySelectorAll("Upload")].map((upload) => ({
+    key: decoded(upload, "Key"),
+    id: field(upload, "UploadId"),
+  }));
 }
 
 export function UnfinishedUploads({ place, bucket, bytes }: Props & { bytes?: number }) {
@@ -260,7 +383,8 @@ export function UnfinishedUploads({ place, bucket, bytes }: Props & { bytes?: nu
   const abort = async () => {
     setAsking(false);
     try {
-      for (const { key, id } of found ?? []) await s3(target(bucket, key, { uploadId: id }), { method: "DELETE" });
+      for (const { key, id } of found ?? [])
+        await s3(target(bucket, key, { uploadId: id }), { method: "DELETE" });
       setRefusal(undefined);
     } catch (error) {
       setRefusal(error);
@@ -285,7 +409,12 @@ export function UnfinishedUploads({ place, bucket, bytes }: Props & { bytes?: nu
         }
       />
       {isAsking && (
-        <Confirm title={`Delete ${what}, for good`} verb={`Delete ${count(number, "upload")}`} onYes={abort} onNo={() => setAsking(false)}>
+        <Confirm
+          title={`Delete ${what}, for good`}
+          verb={`Delete ${count(number, "upload")}`}
+          onYes={abort}
+          onNo={() => setAsking(false)}
+        >
           <p>Programs that are sending one of them now will fail.</p>
         </Confirm>
       )}
@@ -296,13 +425,28 @@ export function UnfinishedUploads({ place, bucket, bytes }: Props & { bytes?: nu
 export function Tags({ place, bucket }: Props) {
   const loaded = useLoaded(async () => {
     const document = await read(bucket, "tagging");
-    return [...(document?.querySelectorAll("Tag") ?? [])].map((tag) => [field(tag, "Key"), field(tag, "Value")] as const);
+    return [...(document?.querySelectorAll("Tag") ?? [])].map(
+      (tag) => [field(tag, "Key"), field(tag, "Value")] as const,
+    );
   });
   const { value, problem } = loaded;
-  const now = value?.length ? value.map(([key, value]) => `${visible(key)} = ${visible(value)}`).join(", ") : "None. Tags say to people and programs what a bucket is for.";
+  const now = value?.length
+    ? value.map(([key, value]) => `${visible(key)} = ${visible(value)}`).join(", ")
+    : "None. Tags say to people and programs what a bucket is for.";
   return (
-    <Setting place={place} id="tags" title="Tags" now={value && <bdi>{now}</bdi>} problem={problem} verb={value?.length ? "Change" : "Add tags"}>
-      <Form place={place} loaded={loaded} onSave={(fields) => write(bucket, "tagging", tagging(fields))}>
+    <Setting
+      place={place}
+      id="tags"
+      title="Tags"
+      now={value && <bdi>{now}</bdi>}
+      problem={problem}
+      verb={value?.length ? "Change" : "Add tags"}
+    >
+      <Form
+        place={place}
+        loaded={loaded}
+        onSave={(fields) => write(bucket, "tagging", tagging(fields))}
+      >
         <TagFields tags={value ?? []} />
       </Form>
     </Setting>
@@ -317,17 +461,24 @@ export function Website({ place, bucket, s3Url }: Props & { s3Url: string }) {
   const elsewhere = document?.querySelector("RedirectAllRequestsTo");
   const rules = document?.querySelector("RoutingRules");
   const shown = kind ?? (elsewhere ? "elsewhere" : "pages");
-  const texts = (parent: ParentNode | null | undefined, name: string) => (parent ? field(parent, name) : "");
+  const texts = (parent: ParentNode | null | undefined, name: string) =>
+    parent ? field(parent, name) : "";
   const save = async (fields: FormData) => {
     const protocol = text(fields, "protocol") || undefined;
     const error = text(fields, "error");
-    const pages = { IndexDocument: { Suffix: text(fields, "index") }, ErrorDocument: error ? { Key: error } : undefined };
+    const pages = {
+      IndexDocument: { Suffix: text(fields, "index") },
+      ErrorDocument: error ? { Key: error } : undefined,
+    };
     const all = { RedirectAllRequestsTo: { HostName: text(fields, "host"), Protocol: protocol } };
     const body = {
       none: undefined,
       elsewhere: element("WebsiteConfiguration", all),
       // Rules that only other clients can change stay.
-      pages: element("WebsiteConfiguration", pages).replace("</W", () => `${rules ? new XMLSerializer().serializeToString(rules) : ""}</W`),
+      pages: element("WebsiteConfiguration", pages).replace(
+        "</W",
+        () => `${rules ? new XMLSerializer().serializeToString(rules) : ""}</W`,
+      ),
     }[shown];
     await write(bucket, "website", body);
   };
@@ -341,11 +492,19 @@ export function Website({ place, bucket, s3Url }: Props & { s3Url: string }) {
     </>
   ) : (
     <>
-      Browsers can open it as a website, on this machine at <a href={url}>{url}</a>. Visitors see only what anyone may read.
+      Browsers can open it as a website, on this machine at <a href={url}>{url}</a>. Visitors see
+      only what anyone may read.
     </>
   );
   return (
-    <Setting place={place} id="website" title="Website" now={value && now} problem={problem} verb={document ? "Change" : "Make a website"}>
+    <Setting
+      place={place}
+      id="website"
+      title="Website"
+      now={value && now}
+      problem={problem}
+      verb={document ? "Change" : "Make a website"}
+    >
       <Form place={place} loaded={loaded} onSave={save} onForget={() => setKind(undefined)}>
         <Field name="Visitors">
           <select value={shown} onChange={(event) => setKind(event.currentTarget.value)}>
@@ -356,15 +515,26 @@ export function Website({ place, bucket, s3Url }: Props & { s3Url: string }) {
         </Field>
         {shown === "pages" && (
           <>
-            <Field name="Page of a folder" about="The object that is shown for the folder that it is in.">
-              <input name="index" required defaultValue={texts(document, "Suffix") || "index.html"} />
+            <Field
+              name="Page of a folder"
+              about="The object that is shown for the folder that it is in."
+            >
+              <input
+                name="index"
+                required
+                defaultValue={texts(document, "Suffix") || "index.html"}
+              />
             </Field>
             <Field name="Page for errors" about="Shown if a page does not exist. May be empty.">
-              <input name="error" defaultValue={texts(document?.querySelector("ErrorDocument"), "Key")} />
+              <input
+                name="error"
+                defaultValue={texts(document?.querySelector("ErrorDocument"), "Key")}
+              />
             </Field>
             {rules && (
               <p class="quiet">
-                {count(rules.children.length, "routing rule")} stay as they are. To change them: <code>aws s3api put-bucket-website</code>
+                {count(rules.children.length, "routing rule")} stay as they are. To change them:{" "}
+                <code>aws s3api put-bucket-website</code>
               </p>
             )}
           </>
@@ -372,10 +542,19 @@ export function Website({ place, bucket, s3Url }: Props & { s3Url: string }) {
         {shown === "elsewhere" && (
           <>
             <Field name="Host">
-              <input name="host" required placeholder="www.example.org" defaultValue={texts(elsewhere, "HostName")} />
+              <input
+                name="host"
+                required
+                placeholder="www.example.org"
+                defaultValue={texts(elsewhere, "HostName")}
+              />
             </Field>
             <Field name="Protocol">
-              <Choice name="protocol" options={{ "": "as the visitor came", https: "https", http: "http" }} chosen={texts(elsewhere, "Protocol")} />
+              <Choice
+                name="protocol"
+                options={{ "": "as the visitor came", https: "https", http: "http" }}
+                chosen={texts(elsewhere, "Protocol")}
+              />
             </Field>
           </>
         )}
@@ -384,12 +563,27 @@ export function Website({ place, bucket, s3Url }: Props & { s3Url: string }) {
   );
 }
 
-const METHODS = { GET: "read", HEAD: "ask about", PUT: "store", POST: "upload by form", DELETE: "delete" };
+const METHODS = {
+  GET: "read",
+  HEAD: "ask about",
+  PUT: "store",
+  POST: "upload by form",
+  DELETE: "delete",
+};
 /** `at` names the rule's fields, so that they keep what was typed when another rule goes. */
-type Rule = { at: number; id?: string; origins: string[]; methods: string[]; headers: string[]; expose: string[]; age: string };
+type Rule = {
+  at: number;
+  id?: string;
+  origins: string[];
+  methods: string[];
+  headers: string[];
+  expose: string[];
+  age: string;
+};
 
 function ruleOf(element: Element, at: number): Rule {
-  const all = (name: string) => [...element.querySelectorAll(name)].map((found) => found.textContent ?? "");
+  const all = (name: string) =>
+    [...element.querySelectorAll(name)].map((found) => found.textContent ?? "");
   return {
     at,
     id: field(element, "ID") || undefined,
@@ -401,10 +595,19 @@ function ruleOf(element: Element, at: number): Rule {
   };
 }
 
-const NEW_RULE: Rule = { at: 0, origins: [], methods: ["GET", "HEAD"], headers: ["*"], expose: ["ETag"], age: "" };
+const NEW_RULE: Rule = {
+  at: 0,
+  origins: [],
+  methods: ["GET", "HEAD"],
+  headers: ["*"],
+  expose: ["ETag"],
+  age: "",
+};
 
 export function OtherSites({ place, bucket }: Props) {
-  const loaded = useLoaded(async () => [...((await read(bucket, "cors"))?.querySelectorAll("CORSRule") ?? [])].map(ruleOf));
+  const loaded = useLoaded(async () =>
+    [...((await read(bucket, "cors"))?.querySelectorAll("CORSRule") ?? [])].map(ruleOf),
+  );
   const { value, problem } = loaded;
   const [draft, setDraft] = useState<Rule[]>();
   const rules = draft ?? (value?.length ? value : [NEW_RULE]);
@@ -417,51 +620,108 @@ export function OtherSites({ place, bucket }: Props) {
       ExposeHeader: words(fields, `expose${at}`),
       MaxAgeSeconds: text(fields, `age${at}`) || undefined,
     }));
-    await write(bucket, "cors", rules.length ? element("CORSConfiguration", { CORSRule: written }) : undefined);
+    await write(
+      bucket,
+      "cors",
+      rules.length ? element("CORSConfiguration", { CORSRule: written }) : undefined,
+    );
   };
   const told = value?.map(({ origins, methods }) => {
     const who = origins.includes("*") ? "All pages" : `Pages of ${joined(origins.map(visible))}`;
-    const may = methods.filter((method) => method !== "HEAD" || methods.length === 1).map((method) => METHODS[method as keyof typeof METHODS]);
+    const may = methods
+      .filter((method) => method !== "HEAD" || methods.length === 1)
+      .map((method) => METHODS[method as keyof typeof METHODS]);
     return `${who} may ${joined(may)} objects.`;
   });
-  const now = told?.length ? told.join(" ") : "Scripts on pages of other sites may not use this bucket.";
+  const now = told?.length
+    ? told.join(" ")
+    : "Scripts on pages of other sites may not use this bucket.";
   return (
-    <Setting place={place} id="cors" title="Other websites (CORS)" now={value && <bdi>{now}</bdi>} problem={problem} verb={told?.length ? "Change" : "Allow a site"}>
+    <Setting
+      place={place}
+      id="cors"
+      title="Other websites (CORS)"
+      now={value && <bdi>{now}</bdi>}
+      problem={problem}
+      verb={told?.length ? "Change" : "Allow a site"}
+    >
       <Form place={place} loaded={loaded} onSave={save} onForget={() => setDraft(undefined)}>
         <p class="quiet">
-          Browsers keep scripts of one site from another’s data. These rules make exceptions. They let nobody in who may not use the bucket anyway.
+          Browsers keep scripts of one site from another’s data. These rules make exceptions. They
+          let nobody in who may not use the bucket anyway.
         </p>
         {rules.map((rule, index) => (
           <fieldset key={rule.at}>
             <legend>Rule {index + 1}</legend>
-            <Field name="Sites" about="With https://, without a path. One * may stand for any text.">
-              <input name={`origins${rule.at}`} required placeholder="https://app.example.org" defaultValue={rule.origins.join(" ")} spellcheck={false} />
+            <Field
+              name="Sites"
+              about="With https://, without a path. One * may stand for any text."
+            >
+              <input
+                name={`origins${rule.at}`}
+                required
+                placeholder="https://app.example.org"
+                defaultValue={rule.origins.join(" ")}
+                spellcheck={false}
+              />
             </Field>
             <div class="row" role="group" aria-label="Their scripts may">
               Their scripts may
               {Object.entries(METHODS).map(([method, name]) => (
                 <label class="row">
-                  <input type="checkbox" name={`methods${rule.at}`} value={method} defaultChecked={rule.methods.includes(method)} />
+                  <input
+                    type="checkbox"
+                    name={`methods${rule.at}`}
+                    value={method}
+                    defaultChecked={rule.methods.includes(method)}
+                  />
                   {name}
                 </label>
               ))}
             </div>
             <Field name="Headers that they may send">
-              <input name={`headers${rule.at}`} defaultValue={rule.headers.join(" ")} spellcheck={false} />
+              <input
+                name={`headers${rule.at}`}
+                defaultValue={rule.headers.join(" ")}
+                spellcheck={false}
+              />
             </Field>
             <Field name="Headers that they may see">
-              <input name={`expose${rule.at}`} defaultValue={rule.expose.join(" ")} spellcheck={false} />
+              <input
+                name={`expose${rule.at}`}
+                defaultValue={rule.expose.join(" ")}
+                spellcheck={false}
+              />
             </Field>
             <Field name="Browsers remember this for seconds">
-              <input name={`age${rule.at}`} type="number" min={0} placeholder="as they like" defaultValue={rule.age} />
+              <input
+                name={`age${rule.at}`}
+                type="number"
+                min={0}
+                placeholder="as they like"
+                defaultValue={rule.age}
+              />
             </Field>
-            <button type="button" class="plain" onClick={() => setDraft(rules.filter((other) => other !== rule))}>
+            <button
+              type="button"
+              class="plain"
+              onClick={() => setDraft(rules.filter((other) => other !== rule))}
+            >
               Remove rule {index + 1}
             </button>
           </fieldset>
         ))}
         {rules.length === 0 && <p>No site will be allowed.</p>}
-        <button type="button" class="plain" onClick={() => setDraft([...rules, { ...NEW_RULE, at: Math.max(-1, ...rules.map(({ at }) => at)) + 1 }])}>
+        <button
+          type="button"
+          class="plain"
+          onClick={() =>
+            setDraft([
+              ...rules,
+              { ...NEW_RULE, at: Math.max(-1, ...rules.map(({ at }) => at)) + 1 },
+            ])
+          }
+        >
           Add a rule
         </button>
       </Form>

@@ -34,7 +34,8 @@ export function SignIn({ onSignedIn }: { onSignedIn: () => void }) {
       <Problem of={problem} />
       <button disabled={isBusy}>{isBusy ? "Signing in" : "Sign in"}</button>
       <p class="quiet">
-        The server printed both at its first start. <code>ferrozone env</code> shows them again. <a href="docs/">Documentation</a>
+        The server printed both at its first start. <code>ferrozone env</code> shows them again.{" "}
+        <a href="docs/">Documentation</a>
       </p>
     </form>
   );

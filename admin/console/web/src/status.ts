@@ -17,7 +17,12 @@ export type Datanode = {
   containers: number;
   containers_needing_it: number;
 };
-type Member = { member: { raft_id: number; node: string }; role: string; is_leader: boolean; is_active: boolean | null };
+type Member = {
+  member: { raft_id: number; node: string };
+  role: string;
+  is_leader: boolean;
+  is_active: boolean | null;
+};
 export type Group = { group: string; members: Member[] };
 type Copying = { container: number; received_bytes: number; total_bytes: number };
 export type Status = {
@@ -25,14 +30,29 @@ export type Status = {
   om_group: Group | null;
   scm_group: Group | null;
   damage: { unreadable_keys: unknown[]; rows: { count: number } } | null;
-  om: { buckets: number; keys: number; bytes: number; default_replication: "One" | "Three"; deletion_bytes: number } | null;
+  om: {
+    buckets: number;
+    keys: number;
+    bytes: number;
+    default_replication: "One" | "Three";
+    deletion_bytes: number;
+  } | null;
   scm: { open: number; closing: number; closed: number } | null;
   datanodes: Datanode[];
-  repair: { missing: number; under_replicated: number; unhealthy: number; copies: Copying[] } | null;
+  repair: {
+    missing: number;
+    under_replicated: number;
+    unhealthy: number;
+    copies: Copying[];
+  } | null;
 };
 
 /** What people call the states of a datanode. */
-const LIVENESS: Record<string, string> = { silent: "no answer", stale: "no answer", unknown: "not heard of yet" };
+const LIVENESS: Record<string, string> = {
+  silent: "no answer",
+  stale: "no answer",
+  unknown: "not heard of yet",
+};
 
 export function liveness(state: string): string {
   return LIVENESS[state] ?? state;

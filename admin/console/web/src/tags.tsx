@@ -12,8 +12,20 @@ export function TagFields({ tags }: { tags: readonly Tag[] }) {
       <Lines count={tags.length}>
         {(index) => (
           <div class="row pair">
-            <input name="key" aria-label={`Name of tag ${index + 1}`} placeholder="Name" maxLength={128} defaultValue={tags[index]?.[0]} />
-            <input name="value" aria-label={`Value of tag ${index + 1}`} placeholder="Value" maxLength={256} defaultValue={tags[index]?.[1]} />
+            <input
+              name="key"
+              aria-label={`Name of tag ${index + 1}`}
+              placeholder="Name"
+              maxLength={128}
+              defaultValue={tags[index]?.[0]}
+            />
+            <input
+              name="value"
+              aria-label={`Value of tag ${index + 1}`}
+              placeholder="Value"
+              maxLength={256}
+              defaultValue={tags[index]?.[1]}
+            />
           </div>
         )}
       </Lines>
@@ -25,13 +37,21 @@ export function TagFields({ tags }: { tags: readonly Tag[] }) {
 /** Returns the document for the tags that the fields name. Undefined if there are none. */
 export function tagging(fields: FormData): string | undefined {
   const values = fields.getAll("value");
-  const pairs = fields.getAll("key").map((key, index) => ({ Key: String(key).trim(), Value: String(values[index]).trim() }));
+  const pairs = fields
+    .getAll("key")
+    .map((key, index) => ({ Key: String(key).trim(), Value: String(values[index]).trim() }));
   const tags = pairs.filter(({ Key, Value }) => Key || Value);
   return tags.length ? element("Tagging", { TagSet: { Tag: tags } }) : undefined;
 }
 
 /** Shows `count` lines of a form and an empty one, and one more when that is used. */
-export function Lines({ count, children }: { count: number; children: (index: number) => ComponentChildren }) {
+export function Lines({
+  count,
+  children,
+}: {
+  count: number;
+  children: (index: number) => ComponentChildren;
+}) {
   const [shown, setShown] = useState(count + 1);
   return (
     <>

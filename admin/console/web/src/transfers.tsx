@@ -5,7 +5,10 @@ import { count, size } from "./format";
 import { Name } from "./parts";
 import { type Upload, cancel, clear, isOpen, pause, resume, uploads, watch } from "./uploads";
 
-/** Uploads that are shown one by one. Of more, those that failed and those under way are shown first. */
+/**
+ * Uploads that are shown one by one. Of more, those that failed and those under way are shown
+ * first.
+ */
 const SHOWN = 50;
 const RANK = { failed: 0, sending: 1, paused: 2, waiting: 3, cancelled: 4, done: 5 };
 
@@ -25,8 +28,11 @@ export function Uploads() {
   const total = uploads.reduce((sum, upload) => sum + upload.file.size, 0);
   const sent = uploads.reduce((sum, upload) => sum + upload.sent, 0);
   const done = uploads.filter((upload) => upload.state === "done").length;
-  const verdict = open.length > 0 ? `Uploading ${count(open.length, "file")}` : `Uploaded ${count(done, "file")}`;
-  const shown = [...uploads].sort((a, b) => RANK[a.state] - RANK[b.state] || a.id - b.id).slice(0, SHOWN);
+  const verdict =
+    open.length > 0 ? `Uploading ${count(open.length, "file")}` : `Uploaded ${count(done, "file")}`;
+  const shown = [...uploads]
+    .sort((a, b) => RANK[a.state] - RANK[b.state] || a.id - b.id)
+    .slice(0, SHOWN);
   return (
     <section class="uploads" aria-label="Uploads">
       <p class="row">
@@ -69,7 +75,9 @@ function State({ of: upload }: { of: Upload }) {
     case "cancelled":
       return (
         <>
-          <span class={upload.state === "failed" ? "bad" : "quiet"}>{upload.state === "failed" ? upload.problem : "Cancelled"}</span>
+          <span class={upload.state === "failed" ? "bad" : "quiet"}>
+            {upload.state === "failed" ? upload.problem : "Cancelled"}
+          </span>
           <button class="plain" onClick={() => resume(upload)}>
             Try again
           </button>
@@ -81,7 +89,10 @@ function State({ of: upload }: { of: Upload }) {
       return (
         <>
           <progress max={upload.file.size || 1} value={upload.sent} aria-label={upload.key} />
-          <button class="plain" onClick={() => (upload.state === "paused" ? resume : pause)(upload)}>
+          <button
+            class="plain"
+            onClick={() => (upload.state === "paused" ? resume : pause)(upload)}
+          >
             {upload.state === "paused" ? "Resume" : "Pause"}
           </button>
           <button class="plain" onClick={() => cancel(upload)}>

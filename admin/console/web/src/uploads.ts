@@ -1,5 +1,5 @@
-// Uploads files: several at once, large ones in parts, each part again if the connection breaks. An upload that was paused or has
-// failed goes on after its last part, as long as the page is open.
+// Uploads files: several at once, large ones in parts, each part again if the connection breaks. An
+// upload that was paused or has failed goes on after its last part, as long as the page is open.
 
 import { Failure, failure, s3, s3Url, sessionHeaders, target, xml } from "./api";
 
@@ -48,7 +48,15 @@ function announce() {
 
 export function add(bucket: string, files: { key: string; file: File }[]) {
   for (const { key, file } of files) {
-    uploads.push({ id: nextId++, bucket, key, file, sent: 0, state: "waiting", stop: new AbortController() });
+    uploads.push({
+      id: nextId++,
+      bucket,
+      key,
+      file,
+      sent: 0,
+      state: "waiting",
+      stop: new AbortController(),
+    });
   }
   next();
 }
@@ -76,12 +84,18 @@ export function resume(upload: Upload) {
   next();
 }
 
-/** Frees the parts of an upload that will not go on. If this fails, they stay until somebody aborts the upload. */
+/**
+ * Frees the parts of an upload that will not go on. If this fails, they stay until somebody aborts
+ * the upload.
+ */
 function discard(upload: Upload) {
   const { bucket, key, parts } = upload;
   upload.parts = undefined;
   upload.sent = 0;
-  if (parts) void s3(target(bucket, key, { uploadId: parts.uploadId }), { method: "DELETE" }).catch(() => {});
+  if (parts)
+    void s3(target(bucket, key, { uploadId: parts.uploadId }), { method: "DELETE" }).catch(
+      () => {},
+    );
 }
 
 export function isOpen({ state }: Upload): boolean {
@@ -112,7 +126,9 @@ async function run(upload: Upload) {
   const { signal } = upload.stop;
   upload.state = "sending";
   try {
-    await (upload.file.size > WHOLE_BYTES_MAX ? sendParts(upload, signal) : sendWhole(upload, signal));
+    await (upload.file.size > WHOLE_BYTES_MAX
+      ? sendParts(upload, signal)
+      : sendWhole(upload, signal));
     upload.sent = upload.file.size;
     upload.state = "done";
   } catch (error) {
@@ -125,15 +141,24 @@ async function run(upload: Upload) {
 
 async function sendWhole(upload: Upload, signal: AbortSignal) {
   const type = upload.file.type || "application/octet-stream";
-  await send(upload, signal, target(upload.bucket, upload.key), upload.file, 0, { "content-type": type });
+  await send(upload, signal, target(upload.bucket, upload.key), upload.file, 0, {
+    "content-type": type,
+  });
 }
 
 async function sendParts(upload: Upload, signal: AbortSignal) {
   const { bucket, key, file } = upload;
   if (!upload.parts) {
     const headers = { "content-type": file.type || "application/octet-stream" };
-    const begun = await s3(target(bucket, key, { uploads: "" }), { method: "POST", headers, signal });
-    upload.parts = { uploadId: xml(await begun.text()).querySelector("UploadId")?.textContent ?? "", etags: [] };
+    const begun = await s3(target(bucket, key, { uploads: "" }), {
+      method: "POST",
+      headers,
+      signal,
+    });
+    upload.parts = {
+      uploadId: xml(await begun.text()).querySelector("UploadId")?.textContent ?? "",
+      etags: [],
+    };
   }
   const { uploadId, etags } = upload.parts;
   const length = Math.max(PART_BYTES, Math.ceil(file.size / PARTS_MAX));
@@ -144,9 +169,14 @@ async function sendParts(upload: Upload, signal: AbortSignal) {
     signal.throwIfAborted();
     etags.push(etag);
   }
-  const parts = etags.map((etag, index) => `<Part><PartNumber>${index + 1}</PartNumber><ETag>${etag.replaceAll('"', "&quot;")}</ETag></Part>`);
+  const parts = etags.map(
+    (etag, index) =>
+      `<Part><PartNumber>${index + 1}</PartNumber><ETag>${etag.replaceAll('"', "&quot;")}</ETag></Part>`,
+  );
   const body = `<CompleteMultipartUpload>${parts.join("")}</CompleteMultipartUpload>`;
-  const text = await (await s3(target(bucket, key, { uploadId }), { method: "POST", body, signal })).text();
+  const text = await (
+    await s3(target(bucket, key, { uploadId }), { method: "POST", body, signal })
+  ).text();
   // S3 may find out that it fails after it has sent the status.
   if (text.includes("<Error>")) throw failure(500, text, null);
   upload.parts = undefined;
@@ -188,15 +218,26 @@ function put(
     signal.throwIfAborted();
     const request = new XMLHttpRequest();
     request.open("PUT", s3Url(to));
-    for (const [name, value] of Object.entries({ ...sessionHeaders(), ...headers })) request.setRequestHeader(name, value);
+    for (const [name, value] of Object.entries({ ...sessionHeaders(), ...headers }))
+      request.setRequestHeader(name, value);
     request.upload.onprogress = (event) => !signal.aborted && report(event.loaded);
     const abort = () => request.abort();
     signal.addEventListener("abort", abort);
     request.onloadend = () => {
       signal.removeEventListener("abort", abort);
-      if (request.status >= 200 && request.status < 300) return resolve(request.getResponseHeader("etag") ?? "");
-      if (request.status === 0) return reject(new Failure(0, "unreachable", "The connection broke. The object was not stored."));
-      reject(failure(request.status, request.responseText, request.getResponseHeader("x-amz-request-id")));
+      if (request.status >= 200 && request.status < 300)
+        return resolve(request.getResponseHeader("etag") ?? "");
+      if (request.status === 0)
+        return reject(
+          new Failure(0, "unreachable", "The connection broke. The object was not stored."),
+        );
+      reject(
+        failure(
+          request.status,
+          request.responseText,
+          request.getResponseHeader("x-amz-request-id"),
+        ),
+      );
     };
     request.send(bytes);
   });
@@ -205,19 +246,25 @@ function put(
 /** Returns the files that were dropped, with those in folders, and their paths. */
 export async function dropped(transfer: DataTransfer): Promise<{ path: string; file: File }[]> {
   // The list is empty as soon as this function waits.
-  const entries = [...transfer.items].map((item) => item.webkitGetAsEntry()).filter((entry) => entry !== null);
+  const entries = [...transfer.items]
+    .map((item) => item.webkitGetAsEntry())
+    .filter((entry) => entry !== null);
   const found: { path: string; file: File }[] = [];
   const pending = entries;
   for (let entry = pending.pop(); entry; entry = pending.pop()) {
     if (entry.isDirectory) {
       const reader = (entry as FileSystemDirectoryEntry).createReader();
       for (;;) {
-        const some = await new Promise<FileSystemEntry[]>((resolve, reject) => reader.readEntries(resolve, reject));
+        const some = await new Promise<FileSystemEntry[]>((resolve, reject) =>
+          reader.readEntries(resolve, reject),
+        );
         if (some.length === 0) break;
         pending.push(...some);
       }
     } else {
-      const file = await new Promise<File>((resolve, reject) => (entry as FileSystemFileEntry).file(resolve, reject));
+      const file = await new Promise<File>((resolve, reject) =>
+        (entry as FileSystemFileEntry).file(resolve, reject),
+      );
       found.push({ path: entry.fullPath.replace(/^\//, ""), file });
     }
   }

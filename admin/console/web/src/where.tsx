@@ -1,5 +1,5 @@
-// "Where is it?": from a key to its blocks, containers, datanodes and disks, with the health of each replica, and one sentence
-// about what may fail. Only the root user may see this.
+// "Where is it?": from a key to its blocks, containers, datanodes and disks, with the health of
+// each replica, and one sentence about what may fail. Only the root user may see this.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { Failure, admin } from "./api";
@@ -11,7 +11,10 @@ import { liveness } from "./status";
 
 /** Boxes in a column. The table below the drawing has everything. */
 const BOXES_MAX = 24;
-/** Pages of blocks that are read. Each has at least a thousand blocks or so, which is more than one wants to see. */
+/**
+ * Pages of blocks that are read. Each has at least a thousand blocks or so, which is more than one
+ * wants to see.
+ */
 const PAGES_MAX = 20;
 /** The four columns fill a window up to this width in pixels. */
 const WIDTH_PX_MAX = 1160;
@@ -30,11 +33,23 @@ type Replica = {
   liveness: string;
   is_unhealthy: boolean;
 };
-type Block = { start: number; length: number; container: number; local: number; replicas: Replica[] };
+type Block = {
+  start: number;
+  length: number;
+  container: number;
+  local: number;
+  replicas: Replica[];
+};
 type Location = { size: number; blocks: Block[]; next_from: number | null };
 
 /** Consecutive blocks in the same container. */
-type Run = { start: number; length: number; blocks: number; container: number; replicas: Replica[] };
+type Run = {
+  start: number;
+  length: number;
+  blocks: number;
+  container: number;
+  replicas: Replica[];
+};
 
 /** Says why a replica cannot be read, or nothing if it can. */
 export function trouble(replica: Replica): string {
@@ -55,7 +70,13 @@ function runsOf(blocks: Block[]): Run[] {
       last.length += length;
       last.blocks += 1;
     } else {
-      runs.push({ start, length, blocks: 1, container, replicas: replicas.sort((a, b) => byName(nameOf(a), nameOf(b))) });
+      runs.push({
+        start,
+        length,
+        blocks: 1,
+        container,
+        replicas: replicas.sort((a, b) => byName(nameOf(a), nameOf(b))),
+      });
     }
   }
   return runs;
@@ -63,14 +84,25 @@ function runsOf(blocks: Block[]): Run[] {
 
 /** Says whether the object can be read, and what may fail before it cannot. */
 export function verdict(runs: Run[]): { isReadable: boolean; text: string } {
-  const good = runs.map((run) => [...new Set(run.replicas.filter((replica) => !trouble(replica)).map(nameOf))]);
-  const fewest = good.reduce((least, names) => (names.length < least.length ? names : least), good[0] ?? []);
+  const good = runs.map((run) => [
+    ...new Set(run.replicas.filter((replica) => !trouble(replica)).map(nameOf)),
+  ]);
+  const fewest = good.reduce(
+    (least, names) => (names.length < least.length ? names : least),
+    good[0] ?? [],
+  );
   if (runs.length === 0) return { isReadable: true, text: "Empty, so there is nothing to lose." };
-  if (fewest.length === 0) return { isReadable: false, text: "Not readable now: no datanode with a part of it answers." };
-  if (fewest.length === 1) return { isReadable: true, text: `Readable, but not without datanode ${fewest[0]}.` };
+  if (fewest.length === 0)
+    return { isReadable: false, text: "Not readable now: no datanode with a part of it answers." };
+  if (fewest.length === 1)
+    return { isReadable: true, text: `Readable, but not without datanode ${fewest[0]}.` };
   const areSame = good.every((names) => names.join() === fewest.join());
-  const number = fewest.length === 2 ? "one" : fewest.length === 3 ? "two" : String(fewest.length - 1);
-  return { isReadable: true, text: `Readable. Any ${number} of ${areSame ? `datanodes ${joined(fewest)}` : "its datanodes"} may fail.` };
+  const number =
+    fewest.length === 2 ? "one" : fewest.length === 3 ? "two" : String(fewest.length - 1);
+  return {
+    isReadable: true,
+    text: `Readable. Any ${number} of ${areSame ? `datanodes ${joined(fewest)}` : "its datanodes"} may fail.`,
+  };
 }
 
 export function Where({ place }: { place: Place }) {
@@ -110,7 +142,12 @@ export function Where({ place }: { place: Place }) {
           <p class="quiet long">
             In a terminal: <code>ferrozone admin where {quoted(`s3://${bucket}/${key}`)}</code>
           </p>
-          {isCut && <p>This object has very many blocks. Only the first {count(blocks.length, "block")} are shown.</p>}
+          {isCut && (
+            <p>
+              This object has very many blocks. Only the first {count(blocks.length, "block")} are
+              shown.
+            </p>
+          )}
           {runs.length > 0 && <Drawing name={key} runs={runs} />}
           <Table runs={runs} />
         </>
@@ -125,7 +162,14 @@ function quoted(text: string): string {
 }
 
 /** `reason` says why what the box holds cannot be read. */
-type Box = { id: string; column: number; title: string; detail: string; row: number; reason?: string };
+type Box = {
+  id: string;
+  column: number;
+  title: string;
+  detail: string;
+  row: number;
+  reason?: string;
+};
 type Line = { from: string; to: string; bytes: number; isBroken: boolean };
 
 /** Makes the boxes and lines of the drawing. */
@@ -151,11 +195,22 @@ function graph(name: string, runs: Run[]) {
     line(block, container, run.length);
     for (const replica of run.replicas) {
       const disk = `disk ${replica.datanode} ${replica.disk}`;
-      box(disk, 3, nameOf(replica), replica.disk.split("/").pop() || "disk not known", trouble(replica));
+      box(
+        disk,
+        3,
+        nameOf(replica),
+        replica.disk.split("/").pop() || "disk not known",
+        trouble(replica),
+      );
       line(container, disk, run.length, trouble(replica) !== "");
     }
   }
-  return { boxes: [...boxes.values()], lines: [...lines.values()], total, height: Math.max(...rows) };
+  return {
+    boxes: [...boxes.values()],
+    lines: [...lines.values()],
+    total,
+    height: Math.max(...rows),
+  };
 }
 
 function Drawing({ name, runs }: { name: string; runs: Run[] }) {
@@ -185,19 +240,43 @@ function Drawing({ name, runs }: { name: string; runs: Run[] }) {
   const isDim = (id: string) => lit !== "" && !path.has(id);
   return (
     <div ref={area} class={isNarrow ? "drawing narrow" : "drawing"}>
-      <svg viewBox={`-1 -1 ${width + 2} ${height * step}`} width={width + 2} height={height * step} aria-hidden="true" onMouseLeave={() => setLit("")}>
+      <svg
+        viewBox={`-1 -1 ${width + 2} ${height * step}`}
+        width={width + 2}
+        height={height * step}
+        aria-hidden="true"
+        onMouseLeave={() => setLit("")}
+      >
         {lines.map((line) => {
           const [from, to] = [at.get(line.from)!, at.get(line.to)!];
-          const [x1, y1, x2, y2] = [from.x + box.width, from.y + box.height / 2, to.x, to.y + box.height / 2];
+          const [x1, y1, x2, y2] = [
+            from.x + box.width,
+            from.y + box.height / 2,
+            to.x,
+            to.y + box.height / 2,
+          ];
           const middle = (x1 + x2) / 2;
           return (
-            <g class={`line ${line.isBroken ? "broken" : ""} ${isDim(line.from) || isDim(line.to) ? "dim" : ""}`}>
-              <path d={`M${x1} ${y1}C${middle} ${y1} ${middle} ${y2} ${x2} ${y2}`} stroke-width={line.isBroken ? BROKEN_PX : Math.max(BROKEN_PX, (line.bytes / total) * LINE_PX_MAX)} />
+            <g
+              class={`line ${line.isBroken ? "broken" : ""} ${isDim(line.from) || isDim(line.to) ? "dim" : ""}`}
+            >
+              <path
+                d={`M${x1} ${y1}C${middle} ${y1} ${middle} ${y2} ${x2} ${y2}`}
+                stroke-width={
+                  line.isBroken
+                    ? BROKEN_PX
+                    : Math.max(BROKEN_PX, (line.bytes / total) * LINE_PX_MAX)
+                }
+              />
             </g>
           );
         })}
         {boxes.map(({ id, title, detail, reason }) => (
-          <g class={`box ${isDim(id) ? "dim" : ""}`} transform={`translate(${at.get(id)!.x} ${at.get(id)!.y})`} onMouseEnter={() => setLit(id)}>
+          <g
+            class={`box ${isDim(id) ? "dim" : ""}`}
+            transform={`translate(${at.get(id)!.x} ${at.get(id)!.y})`}
+            onMouseEnter={() => setLit(id)}
+          >
             <rect width={box.width} height={box.height} rx="6" />
             <foreignObject width={box.width} height={box.height}>
               <div class="clip">
@@ -211,7 +290,11 @@ function Drawing({ name, runs }: { name: string; runs: Run[] }) {
           </g>
         ))}
       </svg>
-      {runs.length > BOXES_MAX && <p class="quiet">The drawing shows the first {BOXES_MAX} of {runs.length} parts.</p>}
+      {runs.length > BOXES_MAX && (
+        <p class="quiet">
+          The drawing shows the first {BOXES_MAX} of {runs.length} parts.
+        </p>
+      )}
     </div>
   );
 }
@@ -238,36 +321,36 @@ function pathOf(id: string, lines: Line[]): Set<string> {
 function Table({ runs }: { runs: Run[] }) {
   return (
     <div class="wide" tabIndex={0} role="region" aria-label="Replicas">
-    <table class="replicas">
-      <thead>
-        <tr>
-          <th class="number extra">From byte</th>
-          <th class="number">Length</th>
-          <th class="number">Container</th>
-          <th>Datanode</th>
-          <th>Replica</th>
-          <th class="extra">Disk</th>
-        </tr>
-      </thead>
-      <tbody>
-        {runs.slice(0, 1000).flatMap((run) =>
-          run.replicas.map((replica, index) => (
-            <tr key={`${run.start} ${replica.datanode}`}>
-              <td class="number extra">{index === 0 && run.start.toLocaleString("en")}</td>
-              <td class="number">{index === 0 && <Size bytes={run.length} />}</td>
-              <td class="number">{index === 0 && run.container}</td>
-              <td>
-                <Name of={nameOf(replica)} />
-              </td>
-              <td class={trouble(replica) ? "bad" : "good"}>{trouble(replica) || "good"}</td>
-              <td class="key extra">
-                <Name of={replica.disk} />
-              </td>
-            </tr>
-          )),
-        )}
-      </tbody>
-    </table>
+      <table class="replicas">
+        <thead>
+          <tr>
+            <th class="number extra">From byte</th>
+            <th class="number">Length</th>
+            <th class="number">Container</th>
+            <th>Datanode</th>
+            <th>Replica</th>
+            <th class="extra">Disk</th>
+          </tr>
+        </thead>
+        <tbody>
+          {runs.slice(0, 1000).flatMap((run) =>
+            run.replicas.map((replica, index) => (
+              <tr key={`${run.start} ${replica.datanode}`}>
+                <td class="number extra">{index === 0 && run.start.toLocaleString("en")}</td>
+                <td class="number">{index === 0 && <Size bytes={run.length} />}</td>
+                <td class="number">{index === 0 && run.container}</td>
+                <td>
+                  <Name of={nameOf(replica)} />
+                </td>
+                <td class={trouble(replica) ? "bad" : "good"}>{trouble(replica) || "good"}</td>
+                <td class="key extra">
+                  <Name of={replica.disk} />
+                </td>
+              </tr>
+            )),
+          )}
+        </tbody>
+      </table>
     </div>
   );
 }

@@ -1,10 +1,11 @@
 //! Copies one version from server to server, with its metadata, tags and encryption.
 //!
-//! The bytes pass through this machine in a stream, so memory does not grow with the size of objects. An object that was
-//! sent in parts is sent in the same parts. So the copy gets the same entity tag, which proves that the content is the same.
+//! The bytes pass through this machine in a stream, so memory does not grow with the size of
+//! objects. An object that was sent in parts is sent in the same parts. So the copy gets the same
+//! entity tag, which proves that the content is the same.
 //!
-//! Invariant: a write succeeds only if the key is still as it was seen. So a request that is repeated, or that an earlier
-//! run left on its way, adds no second copy.
+//! Invariant: a write succeeds only if the key is still as it was seen. So a request that is
+//! repeated, or that an earlier run left on its way, adds no second copy.
 
 use std::io;
 
@@ -13,8 +14,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use http::header::{
-    CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES, IF_MATCH,
-    IF_NONE_MATCH,
+    CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_TYPE, EXPIRES,
+    IF_MATCH, IF_NONE_MATCH,
 };
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -61,7 +62,8 @@ pub(super) struct Copier<'a> {
 }
 
 impl Copier<'_> {
-    /// Adds a version or a delete marker to a key whose current object has the entity tag `current`. Returns the new one.
+    /// Adds a version or a delete marker to a key whose current object has the entity tag
+    /// `current`. Returns the new one.
     pub(super) async fn add(
         &self,
         version: &VersionEntry,
@@ -78,13 +80,24 @@ impl Copier<'_> {
             self.target.delete_object_with(&to.bucket, &to.key, condition).await?;
             return Ok(None);
         }
-        let parts = version.etag.trim_matches('"').split_once('-').and_then(|(_, parts)| parts.parse().ok());
-        let first =
-            self.source.get_listed(self.bucket, version, parts.map(|_: u16| 1)).await.map_err(unreadable)?;
+        let parts = version
+            .etag
+            .trim_matches('"')
+            .split_once('-')
+            .and_then(|(_, parts)| parts.parse().ok());
+        let first = self
+            .source
+            .get_listed(self.bucket, version, parts.map(|_: u16| 1))
+            .await
+            .map_err(unreadable)?;
         let headers = self.headers(version, &first).await?;
         // Some servers cannot return single parts, and send the whole object.
         let has_parts = |parts: &u16| {
-            first.head.headers.get("x-amz-mp-parts-count").is_some_and(|count| *count == *parts.to_string())
+            first
+                .head
+                .headers
+                .get("x-amz-mp-parts-count")
+                .is_some_and(|count| *count == *parts.to_string())
         };
         Ok(Some(match parts.filter(has_parts) {
             Some(parts) => self.add_parts(version, parts, first, to, headers, condition).await?,
@@ -102,7 +115,8 @@ impl Copier<'_> {
     ) -> anyhow::Result<String> {
         let found = &object.head.headers;
         let is_composite = found.get("x-amz-checksum-type").is_some_and(|kind| kind == "COMPOSITE");
-        let checksum = CHECKSUMS.into_iter().find_map(|name| Some((name, found.get(name)?.clone())));
+        let checksum =
+            CHECKSUMS.into_iter().find_map(|name| Some((name, found.get(name)?.clone())));
         let md5 = hex::decode(version.etag.trim_matches('"')).ok().filter(|md5| md5.len() == 16);
         if let Some((name, value)) =
             checksum.filter(|(_, value)| !is_composite && !value.as_bytes().contains(&b'-'))
@@ -112,8 +126,10 @@ impl Copier<'_> {
             headers.insert("content-md5", HeaderValue::from_str(&STANDARD.encode(md5))?);
         }
         headers.extend(condition);
-        let stored =
-            self.target.put_object_with(&to.bucket, &to.key, payload(object).await?, headers).await?;
+        let stored = self
+            .target
+            .put_object_with(&to.bucket, &to.key, payload(object).await?, headers)
+            .await?;
         stored.etag().map(str::to_owned).context("the target stored an object without an ETag")
     }
 
@@ -138,16 +154,19 @@ impl Copier<'_> {
                 Some(first) => first,
                 None => self.source.get_listed(self.bucket, version, Some(number)).await?,
             };
-            anyhow::Ok(self.target.upload_part(bucket, key, &id, number, payload(part).await?).await?)
+            anyhow::Ok(
+                self.target.upload_part(bucket, key, &id, number, payload(part).await?).await?,
+            )
         });
-        let sent: anyhow::Result<Vec<UploadedPart>> = sent.buffered(PARTS_AT_ONCE).try_collect().await;
+        let sent: anyhow::Result<Vec<UploadedPart>> =
+            sent.buffered(PARTS_AT_ONCE).try_collect().await;
         let is_other = |sent: &Vec<UploadedPart>| {
             etag_of_parts(sent).is_some_and(|etag| etag != version.etag.trim_matches('"'))
         };
         let sent = match sent {
-            Ok(sent) if !is_encrypted && is_other(&sent) => {
-                Err(anyhow!("the parts that arrived are not those that the source has stored: try again"))
-            }
+            Ok(sent) if !is_encrypted && is_other(&sent) => Err(anyhow!(
+                "the parts that arrived are not those that the source has stored: try again"
+            )),
             sent => sent,
         };
         let sent = match sent {
@@ -159,15 +178,21 @@ impl Copier<'_> {
             }
         };
 
-        let completed = self.target.complete_multipart_upload_with(bucket, key, &id, &sent, condition).await;
+        let completed =
+            self.target.complete_multipart_upload_with(bucket, key, &id, &sent, condition).await;
         if completed.is_err() {
             let _ = self.target.abort_multipart_upload(bucket, key, &id).await;
         }
         Ok(completed?)
     }
 
-    /// Returns the headers that describe the copy: those of the object, its encryption and tags, and where it is from.
-    async fn headers(&self, version: &VersionEntry, object: &GetObject) -> anyhow::Result<HeaderMap> {
+    /// Returns the headers that describe the copy: those of the object, its encryption and tags,
+    /// and where it is from.
+    async fn headers(
+        &self,
+        version: &VersionEntry,
+        object: &GetObject,
+    ) -> anyhow::Result<HeaderMap> {
         let found = &object.head.headers;
         let mut headers: HeaderMap = found
             .iter()
@@ -177,17 +202,20 @@ impl Copier<'_> {
         headers.insert(SOURCE_ID, HeaderValue::from_str(id_of(version))?);
         headers.insert(SOURCE_ETAG, HeaderValue::from_str(&version.etag)?);
         headers.insert(SOURCE_TIME, HeaderValue::from_str(&version.last_modified)?);
-        let length = |(name, value): (&HeaderName, &HeaderValue)| match name.as_str().strip_prefix(METADATA) {
-            Some(name) => name.len() + value.len(),
-            None => 0,
-        };
+        let length =
+            |(name, value): (&HeaderName, &HeaderValue)| match name.as_str().strip_prefix(METADATA)
+            {
+                Some(name) => name.len() + value.len(),
+                None => 0,
+            };
         if headers.iter().map(length).sum::<usize>() > METADATA_BYTES_MAX {
             for name in [SOURCE_ID, SOURCE_ETAG, SOURCE_TIME] {
                 headers.remove(name);
             }
         }
 
-        // A target that lacks the method or the key refuses the copy, so nothing is stored as plain text.
+        // A target that lacks the method or the key refuses the copy, so nothing is stored as plain
+        // text.
         if let Some(method) = found.get(ENCRYPTION) {
             headers.insert(ENCRYPTION, method.clone());
         }
@@ -198,8 +226,10 @@ impl Copier<'_> {
         if found.contains_key("x-amz-tagging-count") {
             let encoded = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
             let tags = self.source.version_tags(self.bucket, version).await?;
-            let tags: Vec<_> =
-                tags.iter().map(|(name, value)| format!("{}={}", encoded(name), encoded(value))).collect();
+            let tags: Vec<_> = tags
+                .iter()
+                .map(|(name, value)| format!("{}={}", encoded(name), encoded(value)))
+                .collect();
             headers.insert("x-amz-tagging", HeaderValue::from_str(&tags.join("&"))?);
         }
         Ok(headers)
@@ -211,7 +241,8 @@ pub(super) fn is_kept(name: &HeaderName) -> bool {
     KEPT.contains(name) || name.as_str().starts_with(METADATA)
 }
 
-/// Returns the name of a key for SSE-KMS. MinIO writes `arn:aws:kms:NAME`, and AWS `arn:aws:kms:REGION:ACCOUNT:key/NAME`.
+/// Returns the name of a key for SSE-KMS. MinIO writes `arn:aws:kms:NAME`, and AWS
+/// `arn:aws:kms:REGION:ACCOUNT:key/NAME`.
 pub(super) fn key_name(id: &str) -> &str {
     let Some(rest) = id.strip_prefix("arn:aws:kms:") else { return id };
     rest.split_once(":key/").map_or(rest, |(_, name)| name)
@@ -219,12 +250,14 @@ pub(super) fn key_name(id: &str) -> &str {
 
 /// Explains why the source did not return a version.
 pub(super) fn unreadable(error: s3_client::Error) -> anyhow::Error {
-    let context = match error.s3().is_some_and(|error| error.status == http::StatusCode::BAD_REQUEST) {
-        true => {
-            "read the source (objects with SSE-C encryption cannot be mirrored, because only their client has the key)"
-        }
-        false => "read the source",
-    };
+    let context =
+        match error.s3().is_some_and(|error| error.status == http::StatusCode::BAD_REQUEST) {
+            true => {
+                "read the source (objects with SSE-C encryption cannot be mirrored, because only \
+                 their client has the key)"
+            }
+            false => "read the source",
+        };
     anyhow::Error::new(error).context(context)
 }
 
@@ -254,7 +287,9 @@ mod tests {
 
     #[test]
     fn a_key_has_the_same_name_on_every_server() {
-        for id in ["reports", "arn:aws:kms:reports", "arn:aws:kms:eu-west-1:123456789012:key/reports"] {
+        for id in
+            ["reports", "arn:aws:kms:reports", "arn:aws:kms:eu-west-1:123456789012:key/reports"]
+        {
             assert_eq!(key_name(id), "reports");
         }
     }

@@ -1,7 +1,8 @@
 //! Compares the versions of a key in two places, and says which the target lacks.
 //!
-//! S3 only adds versions at the end. So the target is brought up to date by the source's versions after the newest one that
-//! both have. What was written to the target by others is never covered by an older version of the source.
+//! S3 only adds versions at the end. So the target is brought up to date by the source's versions
+//! after the newest one that both have. What was written to the target by others is never covered
+//! by an older version of the source.
 
 use anyhow::bail;
 use http::HeaderMap;
@@ -9,7 +10,8 @@ use s3_client::{ListPages, ListRequest, S3Client, VersionEntry, VersionPages};
 
 use crate::s3_cli::address::S3Address;
 
-/// Metadata of a copy: the id, time and entity tag of the version that it was made from. S3 can set none of them.
+/// Metadata of a copy: the id, time and entity tag of the version that it was made from. S3 can set
+/// none of them.
 pub(super) const SOURCE_ID: &str = "x-amz-meta-source-version-id";
 pub(super) const SOURCE_ETAG: &str = "x-amz-meta-source-etag";
 pub(super) const SOURCE_TIME: &str = "x-amz-meta-source-last-modified";
@@ -22,7 +24,8 @@ pub(super) struct History {
     pub(super) versions: Vec<VersionEntry>,
 }
 
-/// A version in the target, and the headers of the object if they are needed to see where it is from.
+/// A version in the target, and the headers of the object if they are needed to see where it is
+/// from.
 #[derive(Debug)]
 pub(super) struct Stored {
     pub(super) entry: VersionEntry,
@@ -38,17 +41,20 @@ pub(super) struct Plan {
     pub(super) difference: Option<&'static str>,
 }
 
-const OWN: &str = "the target has newer versions that are not from the source, so nothing was added";
+const OWN: &str =
+    "the target has newer versions that are not from the source, so nothing was added";
 const GONE: &str = "the newest version in the target was deleted from the source";
 const GAP: &str = "the target lacks older versions, which S3 cannot insert";
 
 impl Stored {
-    /// Returns whether this is a copy of a version. A copy in other parts or with other encryption has another entity tag.
+    /// Returns whether this is a copy of a version. A copy in other parts or with other encryption
+    /// has another entity tag.
     fn is_copy_of(&self, version: &VersionEntry) -> bool {
         let own = &self.entry;
-        let is_alike =
-            (own.is_delete_marker, own.size_bytes) == (version.is_delete_marker, version.size_bytes);
-        let is_named = |name, value: &str| self.headers.get(name).is_some_and(|header| header == value);
+        let is_alike = (own.is_delete_marker, own.size_bytes)
+            == (version.is_delete_marker, version.size_bytes);
+        let is_named =
+            |name, value: &str| self.headers.get(name).is_some_and(|header| header == value);
         let is_from = is_named(SOURCE_ID, id_of(version)) && is_named(SOURCE_ETAG, &version.etag);
         is_alike && (own.is_delete_marker || own.etag == version.etag || is_from)
     }
@@ -92,9 +98,11 @@ pub(super) fn copies<'a>(
 ) -> Vec<(&'a VersionEntry, Option<&'a Stored>)> {
     let mut pairs = Vec::new();
     for version in source.iter().rev() {
-        // Versions with equal content are told apart by their origin. The newest one is compared with what readers get.
+        // Versions with equal content are told apart by their origin. The newest one is compared
+        // with what readers get.
         let is_named = |stored: &Stored| {
-            stored.is_copy_of(version) && stored.headers.get(SOURCE_ID).is_some_and(|id| id == id_of(version))
+            stored.is_copy_of(version)
+                && stored.headers.get(SOURCE_ID).is_some_and(|id| id == id_of(version))
         };
         let named = target.iter().rposition(is_named).filter(|_| !pairs.is_empty());
         let index = named.or_else(|| target.iter().rposition(|stored| stored.is_copy_of(version)));
@@ -204,7 +212,8 @@ impl<'a> Pairs<'a> {
         Self { source, target, next: (None, None) }
     }
 
-    /// Returns the next key with its versions in the source and in the target. One of them may have none.
+    /// Returns the next key with its versions in the source and in the target. One of them may have
+    /// none.
     pub(super) async fn next(&mut self) -> anyhow::Result<Option<(History, History)>> {
         if self.next.0.is_none() {
             self.next.0 = self.source.next().await?;
@@ -216,7 +225,9 @@ impl<'a> Pairs<'a> {
         Ok(match (self.next.0.take(), self.next.1.take()) {
             (None, None) => None,
             (Some(source), Some(target)) if source.name == target.name => Some((source, target)),
-            (Some(source), target) if target.as_ref().is_none_or(|target| source.name < target.name) => {
+            (Some(source), target)
+                if target.as_ref().is_none_or(|target| source.name < target.name) =>
+            {
                 self.next.1 = target;
                 let target = none(&source.name);
                 Some((source, target))

@@ -1,14 +1,16 @@
-//! `ferrozone mirror`: brings buckets over from another S3 server, with versions, delete markers, metadata, tags and
-//! encryption.
+//! `ferrozone mirror`: brings buckets over from another S3 server, with versions, delete markers,
+//! metadata, tags and encryption.
 //!
-//! Each bucket is gone through twice: first what is missing is copied, then both servers are listed again and compared. The
-//! target itself says how far an earlier run came, so there is no other state, and a killed run is continued by the same
-//! command. Several keys are copied at once, but the versions of one key in their order.
+//! Each bucket is gone through twice: first what is missing is copied, then both servers are listed
+//! again and compared. The target itself says how far an earlier run came, so there is no other
+//! state, and a killed run is continued by the same command. Several keys are copied at once, but
+//! the versions of one key in their order.
 //!
-//! Code map: `history` compares the versions of a key; `properties` compares what a listing does not show; `copy` copies
-//! a version; `source` finds the other server.
+//! Code map: `history` compares the versions of a key; `properties` compares what a listing does
+//! not show; `copy` copies a version; `source` finds the other server.
 //!
-//! Invariant: whatever is not copied or cannot be compared counts as a difference, unless the user chose to ignore it.
+//! Invariant: whatever is not copied or cannot be compared counts as a difference, unless the user
+//! chose to ignore it.
 
 mod copy;
 mod history;
@@ -69,7 +71,8 @@ with 1 if it finds something that a real run would leave.";
 pub(crate) struct MirrorArgs {
     /// s3:// for all your own buckets, s3://BUCKET or s3://BUCKET/FOLDER
     source: Place,
-    /// s3:// or s3://BUCKET or s3://BUCKET/FOLDER [default: as the source]. Missing buckets are made.
+    /// s3:// or s3://BUCKET or s3://BUCKET/FOLDER [default: as the source]. Missing buckets are
+    /// made.
     target: Option<Place>,
     /// Only say what would be copied.
     #[arg(long)]
@@ -154,7 +157,8 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
         let places = match (&args.source, args.target.as_ref().unwrap_or(&args.source)) {
             (Place::Keys(from), Place::Keys(to)) => vec![(from.clone(), to.clone())],
             (Place::Store, Place::Store) => {
-                let buckets = source.list_buckets().await.context("list the buckets of the source")?;
+                let buckets =
+                    source.list_buckets().await.context("list the buckets of the source")?;
                 let place = |name: &str| (S3Address::new(name, ""), S3Address::new(name, ""));
                 buckets.iter().map(|bucket| place(&bucket.name)).collect()
             }
@@ -164,11 +168,19 @@ pub(super) async fn run(args: MirrorArgs) -> anyhow::Result<ExitCode> {
             let mirrored = mirror(&args, &region, &source, transfers, from, to, &report).await;
             if let Err(error) = mirrored.with_context(|| format!("mirror {from}")) {
                 // Whatever else is to come, the server is not there.
-                if error.chain().any(|cause| matches!(cause.downcast_ref(), Some(Error::Connect { .. }))) {
+                if error
+                    .chain()
+                    .any(|cause| matches!(cause.downcast_ref(), Some(Error::Connect { .. })))
+                {
                     return Err(error);
                 }
                 transfers.bar.suspend(|| eprintln!("ferrozone: {error:#}"));
-                let line = report.borrow_mut().add_difference(from, to, &[format!("{error:#}")], args.json);
+                let line = report.borrow_mut().add_difference(
+                    from,
+                    to,
+                    &[format!("{error:#}")],
+                    args.json,
+                );
                 transfers.bar.suspend(|| print(&line))?;
             }
         }
@@ -204,10 +216,14 @@ async fn mirror(
 
     if !args.dry_run {
         if present.is_none() {
-            target.create_bucket(&to.bucket, Some(region)).await.with_context(|| format!("make {to}"))?;
+            target
+                .create_bucket(&to.bucket, Some(region))
+                .await
+                .with_context(|| format!("make {to}"))?;
             // If the setting cannot be read, the comparison of the buckets says so.
             if let Ok(Some(document)) = source_bucket.default_encryption().await
-                && let Err(error) = target.put_document(&to.bucket, "", &[("encryption", "")], document).await
+                && let Err(error) =
+                    target.put_document(&to.bucket, "", &[("encryption", "")], document).await
             {
                 differences.push(format!("the target refused the default encryption: {error}"));
             }
@@ -221,8 +237,17 @@ async fn mirror(
         (is_versioned, must_keep || present.is_some_and(|kept| kept != Versioning::Unversioned));
     let (is_absent, is_json) = (present.is_none() && args.dry_run, args.json);
     let comparison = Comparison::new(source_bucket, target_bucket, &args.ignore).await;
-    let mirror =
-        Mirror { transfers, source, from, to, knows_versions, is_absent, is_json, comparison, report };
+    let mirror = Mirror {
+        transfers,
+        source,
+        from,
+        to,
+        knows_versions,
+        is_absent,
+        is_json,
+        comparison,
+        report,
+    };
     let bar = &transfers.bar;
 
     // What fails in the first pass is found to be missing in the second.
@@ -248,7 +273,9 @@ async fn mirror(
 async fn versioning(client: &S3Client, bucket: &str) -> Result<Versioning, Error> {
     match client.bucket_versioning(bucket).await {
         Err(Error::Response(_)) => Ok(Versioning::Unversioned),
-        Err(Error::S3(error)) if error.status == StatusCode::NOT_IMPLEMENTED => Ok(Versioning::Unversioned),
+        Err(Error::S3(error)) if error.status == StatusCode::NOT_IMPLEMENTED => {
+            Ok(Versioning::Unversioned)
+        }
         found => found,
     }
 }
@@ -271,7 +298,8 @@ impl Mirror<'_> {
     }
 
     fn places(&self, name: &str) -> (S3Address, S3Address) {
-        let below = |place: &S3Address| S3Address::new(&place.bucket, &format!("{}{name}", place.key));
+        let below =
+            |place: &S3Address| S3Address::new(&place.bucket, &format!("{}{name}", place.key));
         (below(self.from), below(self.to))
     }
 
@@ -296,7 +324,9 @@ impl Mirror<'_> {
             }
             match self.add(missing, &to, current, &mut copied).await {
                 Ok(()) => break,
-                Err(error) if look < LOOKS_MAX && is_open(&error) => present = self.versions_of(&to).await?,
+                Err(error) if look < LOOKS_MAX && is_open(&error) => {
+                    present = self.versions_of(&to).await?
+                }
                 Err(error) => return Err(error.context(format!("copy {from} to {to}"))),
             }
         }
@@ -352,7 +382,8 @@ impl Mirror<'_> {
         Ok(self.report.borrow_mut().add_difference(&from, &to, &reasons, self.is_json))
     }
 
-    /// Adds every way in which a key differs to `reasons`. In a dry run, adds what a real run would leave.
+    /// Adds every way in which a key differs to `reasons`. In a dry run, adds what a real run would
+    /// leave.
     async fn compare(
         &self,
         source: &[VersionEntry],
@@ -383,8 +414,13 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    /// Compares the versions of a key. Asks for the headers of the target's versions only if the listing leaves doubt.
-    async fn plan(&self, source: &[VersionEntry], target: Vec<VersionEntry>) -> anyhow::Result<Plan> {
+    /// Compares the versions of a key. Asks for the headers of the target's versions only if the
+    /// listing leaves doubt.
+    async fn plan(
+        &self,
+        source: &[VersionEntry],
+        target: Vec<VersionEntry>,
+    ) -> anyhow::Result<Plan> {
         let mut target = without_headers(target);
         let first = plan(source, &target);
         if first.difference.is_none() {
@@ -425,8 +461,8 @@ fn is_open(error: &anyhow::Error) -> bool {
 }
 
 impl Report {
-    /// Counts a key or bucket as different if there are reasons. Returns what to print now, so that any number of
-    /// differences is named without being held in memory.
+    /// Counts a key or bucket as different if there are reasons. Returns what to print now, so that
+    /// any number of differences is named without being held in memory.
     fn add_difference(
         &mut self,
         from: &S3Address,
@@ -445,9 +481,11 @@ impl Report {
             return line;
         }
         match self.differences.len() < DIFFERENCES_MAX {
-            true => {
-                self.differences.push(Difference { source: from.to_string(), target: to.to_string(), reason })
-            }
+            true => self.differences.push(Difference {
+                source: from.to_string(),
+                target: to.to_string(),
+                reason,
+            }),
             false => eprint!("{line}"),
         }
         String::new()
@@ -458,10 +496,12 @@ impl Report {
         let (buckets, bytes) = (count(self.buckets, "bucket"), size(self.copied_bytes));
         let mut text = match self.dry_run {
             true => format!(
-                "Nothing was changed: {buckets}, {copied} versions to copy ({bytes}), {unchanged} keys unchanged, {different} would stay different"
+                "Nothing was changed: {buckets}, {copied} versions to copy ({bytes}), \
+                 {unchanged} keys unchanged, {different} would stay different"
             ),
             false => format!(
-                "{buckets}, {copied} versions copied ({bytes}), {unchanged} keys unchanged, {different} different"
+                "{buckets}, {copied} versions copied ({bytes}), {unchanged} keys unchanged, \
+                 {different} different"
             ),
         };
         if *only_in_target > 0 {

@@ -1,6 +1,8 @@
-//! Compares what a listing does not show: encryption, metadata, tags, locks, ACLs, and the settings of buckets.
+//! Compares what a listing does not show: encryption, metadata, tags, locks, ACLs, and the settings
+//! of buckets.
 //!
-//! Most of these can change while a version's entity tag and time stay the same, so every run asks for them again.
+//! Most of these can change while a version's entity tag and time stay the same, so every run asks
+//! for them again.
 //!
 //! Invariant: what could not be read is never taken for equal.
 
@@ -16,7 +18,8 @@ use s3_client::{Element, Error, S3Client, VersionEntry};
 use super::copy::{ENCRYPTION, KMS_KEY, is_kept, key_name};
 use super::history::{SOURCE_ETAG, SOURCE_ID, SOURCE_TIME, Stored};
 
-/// The settings of a bucket: the name in a request, the name for people, and what `--ignore` calls it.
+/// The settings of a bucket: the name in a request, the name for people, and what `--ignore` calls
+/// it.
 const SETTINGS: [(&str, &str, Property); 12] = [
     ("encryption", "default encryption", Property::Settings),
     ("object-lock", "object lock configuration", Property::Locks),
@@ -31,7 +34,8 @@ const SETTINGS: [(&str, &str, Property); 12] = [
     ("notification", "notification configuration", Property::Settings),
     ("replication", "replication configuration", Property::Settings),
 ];
-/// The settings that a new bucket gets from this command or from its server. A dry run cannot compare them.
+/// The settings that a new bucket gets from this command or from its server. A dry run cannot
+/// compare them.
 const SET_AT_CREATION: [&str; 3] = ["encryption", "publicAccessBlock", "ownershipControls"];
 
 /// What the user may leave out of the comparison.
@@ -52,7 +56,8 @@ pub(super) struct Bucket<'a> {
     pub(super) name: &'a str,
 }
 
-/// Compares a bucket and its versions with their copies. Each difference is a phrase for the report.
+/// Compares a bucket and its versions with their copies. Each difference is a phrase for the
+/// report.
 pub(super) struct Comparison<'a> {
     source: Bucket<'a>,
     target: Bucket<'a>,
@@ -77,9 +82,13 @@ struct Lock {
 }
 
 impl<'a> Comparison<'a> {
-    pub(super) async fn new(source: Bucket<'a>, target: Bucket<'a>, ignored: &'a [Property]) -> Self {
-        let compares_locks =
-            !ignored.contains(&Property::Locks) && !matches!(source.setting("object-lock").await, Ok(None));
+    pub(super) async fn new(
+        source: Bucket<'a>,
+        target: Bucket<'a>,
+        ignored: &'a [Property],
+    ) -> Self {
+        let compares_locks = !ignored.contains(&Property::Locks)
+            && !matches!(source.setting("object-lock").await, Ok(None));
         Self { source, target, ignored, compares_locks }
     }
 
@@ -87,30 +96,34 @@ impl<'a> Comparison<'a> {
         !self.ignored.contains(&property)
     }
 
-    /// Returns the settings of the source's bucket that the target's lacks. In a dry run that one may be absent.
+    /// Returns the settings of the source's bucket that the target's lacks. In a dry run that one
+    /// may be absent.
     pub(super) async fn of_bucket(&self, is_absent: bool) -> Vec<String> {
         let mut differences = Vec::new();
-        for (name, shown, property) in SETTINGS.into_iter().chain([("acl", "ACL", Property::Acls)]) {
+        for (name, shown, property) in SETTINGS.into_iter().chain([("acl", "ACL", Property::Acls)])
+        {
             if !self.compares(property) || (is_absent && SET_AT_CREATION.contains(&name)) {
                 continue;
             }
 
             let differs = async {
                 let wanted = self.source.setting(name).await?;
-                anyhow::Ok(wanted.is_some() && (is_absent || self.target.setting(name).await? != wanted))
+                anyhow::Ok(
+                    wanted.is_some() && (is_absent || self.target.setting(name).await? != wanted),
+                )
             };
             match differs.await {
                 Ok(false) => {}
                 Ok(true) => differences.push(format!("the target lacks the bucket's {shown}")),
-                Err(error) => {
-                    differences.push(format!("the bucket's {shown} could not be compared: {error:#}"))
-                }
+                Err(error) => differences
+                    .push(format!("the bucket's {shown} could not be compared: {error:#}")),
             }
         }
         differences
     }
 
-    /// Returns how a version differs from its copy. Without a copy, returns what a new one would lack.
+    /// Returns how a version differs from its copy. Without a copy, returns what a new one would
+    /// lack.
     pub(super) async fn of_version(
         &self,
         version: &VersionEntry,
@@ -163,7 +176,11 @@ impl<'a> Comparison<'a> {
 
 impl Bucket<'_> {
     /// Returns a document about a version or the bucket, or `None` if none is set.
-    async fn document(&self, version: Option<&VersionEntry>, name: &str) -> anyhow::Result<Option<String>> {
+    async fn document(
+        &self,
+        version: Option<&VersionEntry>,
+        name: &str,
+    ) -> anyhow::Result<Option<String>> {
         let document = if_set(self.client.get_document(self.name, version, name).await);
         let document = document.map(|text| text.filter(|text| !text.trim().is_empty()));
         document.with_context(|| format!("read ?{name} at {}", self.client.endpoint()))
@@ -172,27 +189,34 @@ impl Bucket<'_> {
     /// Returns the root of an XML document. It is empty if none is set.
     async fn xml(&self, version: Option<&VersionEntry>, name: &str) -> anyhow::Result<Element> {
         let Some(text) = self.document(version, name).await? else { return Ok(Element::default()) };
-        Element::parse(&text).with_context(|| format!("?{name} at {} is not XML", self.client.endpoint()))
+        Element::parse(&text)
+            .with_context(|| format!("?{name} at {} is not XML", self.client.endpoint()))
     }
 
-    /// Returns a document with the method and the key's name of the default encryption. Other elements are left out,
-    /// because not every server accepts them.
+    /// Returns a document with the method and the key's name of the default encryption. Other
+    /// elements are left out, because not every server accepts them.
     pub(super) async fn default_encryption(&self) -> anyhow::Result<Option<String>> {
         const DEFAULT: &str = "ApplyServerSideEncryptionByDefault";
         let root = self.xml(None, "encryption").await?;
         let Some(default) = root.find(&["Rule", DEFAULT]) else { return Ok(None) };
 
         let field = |Element { name, text, .. }: &Element| {
-            format!("<{name}>{}</{name}>", key_name(text).replace('&', "&amp;").replace('<', "&lt;"))
+            format!(
+                "<{name}>{}</{name}>",
+                key_name(text).replace('&', "&amp;").replace('<', "&lt;")
+            )
         };
         let fields: String = default.children.iter().map(field).collect();
         let rule = format!("<Rule><{DEFAULT}>{fields}</{DEFAULT}></Rule>");
-        Ok(Some(format!("<ServerSideEncryptionConfiguration>{rule}</ServerSideEncryptionConfiguration>")))
+        Ok(Some(format!(
+            "<ServerSideEncryptionConfiguration>{rule}</ServerSideEncryptionConfiguration>"
+        )))
     }
 
     /// Returns a setting of the bucket, or `None` if it is not set.
     async fn setting(&self, name: &str) -> anyhow::Result<Option<Setting>> {
-        let of_elements = |elements: Vec<Element>| (!elements.is_empty()).then_some(Setting::Xml(elements));
+        let of_elements =
+            |elements: Vec<Element>| (!elements.is_empty()).then_some(Setting::Xml(elements));
         let text = match name {
             "acl" => return Ok(of_elements(self.grants(None).await?)),
             "encryption" => self.default_encryption().await?,
@@ -208,14 +232,16 @@ impl Bucket<'_> {
         Ok(of_elements(root.children).filter(|_| root.name != "ListBucketResult"))
     }
 
-    /// Returns the grants of an ACL, without those for the owner, who is another user on each server.
+    /// Returns the grants of an ACL, without those for the owner, who is another user on each
+    /// server.
     async fn grants(&self, version: Option<&VersionEntry>) -> anyhow::Result<Vec<Element>> {
         let acl = self.xml(version, "acl").await?;
         let owner = acl.find(&["Owner", "ID"]);
         let grants = acl.find(&["AccessControlList"]).into_iter().flat_map(|list| &list.children);
         let for_others = grants.filter_map(|grant| {
-            let grantee =
-                ["ID", "URI", "EmailAddress"].iter().find_map(|name| grant.find(&["Grantee", name]))?;
+            let grantee = ["ID", "URI", "EmailAddress"]
+                .iter()
+                .find_map(|name| grant.find(&["Grantee", name]))?;
             let children = vec![grantee.clone(), grant.find(&["Permission"])?.clone()];
             (Some(grantee) != owner).then(|| Element { children, ..Element::default() })
         });
@@ -231,16 +257,22 @@ impl Bucket<'_> {
         Ok(tags.into_iter().flatten().collect())
     }
 
-    /// Asks for the lock of a version. Its headers would silently omit a lock that the user may not see.
+    /// Asks for the lock of a version. Its headers would silently omit a lock that the user may not
+    /// see.
     async fn lock(&self, version: &VersionEntry) -> anyhow::Result<Lock> {
-        let (retention, hold) =
-            tokio::try_join!(self.xml(Some(version), "retention"), self.xml(Some(version), "legal-hold"))?;
+        let (retention, hold) = tokio::try_join!(
+            self.xml(Some(version), "retention"),
+            self.xml(Some(version), "legal-hold")
+        )?;
         let has_legal_hold = hold.find(&["Status"]).is_some_and(|status| status.text == "ON");
-        let Some((mode, until)) = retention.find(&["Mode"]).zip(retention.find(&["RetainUntilDate"])) else {
+        let Some((mode, until)) =
+            retention.find(&["Mode"]).zip(retention.find(&["RetainUntilDate"]))
+        else {
             return Ok(Lock { retention: None, has_legal_hold });
         };
 
-        // The last day of the year 9999, which stands for "forever", is beyond the range of a timestamp.
+        // The last day of the year 9999, which stands for "forever", is beyond the range of a
+        // timestamp.
         let until = until.text.parse().unwrap_or(Timestamp::MAX);
         let is_running = i128::from(until.as_millisecond()) > i128::from(wire::clock::now_ms());
         Ok(Lock { retention: is_running.then(|| (mode.text.clone(), until)), has_legal_hold })
@@ -257,7 +289,9 @@ impl Lock {
                     && copy_until.as_second() >= until.as_second()
             });
             if !is_kept {
-                missing.push(format!("the target lacks the object lock ({mode} retention until {until})"));
+                missing.push(format!(
+                    "the target lacks the object lock ({mode} retention until {until})"
+                ));
             }
         }
         if self.has_legal_hold && !copy.has_legal_hold {
@@ -269,11 +303,13 @@ impl Lock {
 
 /// Turns the errors by which servers say "not set" or "not supported" into `None`.
 fn if_set<T>(response: Result<T, Error>) -> Result<Option<T>, Error> {
-    // These have the status 400 in a bucket without object lock, or in MinIO for a version without a lock.
+    // These have the status 400 in a bucket without object lock, or in MinIO for a version without
+    // a lock.
     const NO_LOCK: [&str; 2] = ["InvalidRequest", "NoSuchObjectLockConfiguration"];
     match response {
         Err(Error::S3(error))
-            if matches!(error.status.as_u16(), 404 | 405 | 501) || NO_LOCK.contains(&error.code.as_str()) =>
+            if matches!(error.status.as_u16(), 404 | 405 | 501)
+                || NO_LOCK.contains(&error.code.as_str()) =>
         {
             Ok(None)
         }
@@ -293,16 +329,21 @@ fn storage_class(headers: &HeaderMap) -> Option<&str> {
 fn missing_encryption(source: &HeaderMap, copy: &HeaderMap) -> Option<String> {
     let method = text(source, ENCRYPTION)?;
     match text(source, KMS_KEY).map(key_name) {
-        Some(key) => (text(copy, KMS_KEY).map(key_name) != Some(key)).then(|| format!("{method}, key {key}")),
+        Some(key) => {
+            (text(copy, KMS_KEY).map(key_name) != Some(key)).then(|| format!("{method}, key {key}"))
+        }
         None => (!copy.contains_key(ENCRYPTION)).then(|| method.to_owned()),
     }
 }
 
-/// Returns whether a copy has the metadata of its source, apart from the entries that say where it is from.
+/// Returns whether a copy has the metadata of its source, apart from the entries that say where it
+/// is from.
 fn has_metadata(source: &HeaderMap, copy: &HeaderMap) -> bool {
     // A server chooses a content type for an object that has none.
     let names = source.keys().chain(copy.keys().filter(|name| **name != CONTENT_TYPE));
     names
-        .filter(|name| is_kept(name) && ![SOURCE_ID, SOURCE_ETAG, SOURCE_TIME].contains(&name.as_str()))
+        .filter(|name| {
+            is_kept(name) && ![SOURCE_ID, SOURCE_ETAG, SOURCE_TIME].contains(&name.as_str())
+        })
         .all(|name| source.get_all(name) == copy.get_all(name))
 }

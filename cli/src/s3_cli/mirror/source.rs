@@ -1,4 +1,5 @@
-//! The server to mirror from: its address and credentials, from the environment or a profile of the aws cli.
+//! The server to mirror from: its address and credentials, from the environment or a profile of the
+//! aws cli.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -12,8 +13,8 @@ use crate::s3_cli::client_of;
 /// The server to copy from.
 #[derive(Debug, Args)]
 pub(super) struct SourceArgs {
-    /// URL of the server to copy from. Needs SOURCE_ACCESS_KEY_ID and SOURCE_SECRET_ACCESS_KEY in the environment, or
-    /// --source-profile.
+    /// URL of the server to copy from. Needs SOURCE_ACCESS_KEY_ID and SOURCE_SECRET_ACCESS_KEY in
+    /// the environment, or --source-profile.
     #[arg(long, value_name = "URL", env = "SOURCE_ENDPOINT_URL")]
     source_endpoint: Option<String>,
     /// Profile in ~/.aws with the keys for the server to copy from, and its endpoint_url.
@@ -35,12 +36,13 @@ impl SourceArgs {
             (setting("aws_access_key_id"), setting("aws_secret_access_key"))
         else {
             bail!(
-                "the keys for the source are missing: set SOURCE_ACCESS_KEY_ID and SOURCE_SECRET_ACCESS_KEY, or \
-                 name a profile with keys by --source-profile"
+                "the keys for the source are missing: set SOURCE_ACCESS_KEY_ID and \
+                 SOURCE_SECRET_ACCESS_KEY, or name a profile with keys by --source-profile"
             );
         };
         let region = setting("region");
-        let amazon = || format!("https://s3.{}.amazonaws.com", region.as_deref().unwrap_or("us-east-1"));
+        let amazon =
+            || format!("https://s3.{}.amazonaws.com", region.as_deref().unwrap_or("us-east-1"));
         let url = match self.source_endpoint.clone().or_else(|| setting("endpoint_url")) {
             Some(url) => url,
             None if self.source_profile.is_some() => amazon(),
@@ -71,8 +73,11 @@ fn environment() -> HashMap<String, String> {
 fn profile(name: &str) -> anyhow::Result<HashMap<String, String>> {
     let mut settings = HashMap::new();
     let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
-    for (variable, file) in [("AWS_CONFIG_FILE", "config"), ("AWS_SHARED_CREDENTIALS_FILE", "credentials")] {
-        let path = std::env::var_os(variable).map_or_else(|| home.join(".aws").join(file), PathBuf::from);
+    for (variable, file) in
+        [("AWS_CONFIG_FILE", "config"), ("AWS_SHARED_CREDENTIALS_FILE", "credentials")]
+    {
+        let path =
+            std::env::var_os(variable).map_or_else(|| home.join(".aws").join(file), PathBuf::from);
         match std::fs::read_to_string(&path) {
             Ok(text) => settings.extend(section(&text, name)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -85,12 +90,14 @@ fn profile(name: &str) -> anyhow::Result<HashMap<String, String>> {
     }
 }
 
-/// Returns the settings in `[name]` or `[profile name]`. Indented lines belong to a setting that is not needed here.
+/// Returns the settings in `[name]` or `[profile name]`. Indented lines belong to a setting that is
+/// not needed here.
 fn section(text: &str, name: &str) -> HashMap<String, String> {
     let mut is_in = false;
     let mut settings = HashMap::new();
     for line in text.lines() {
-        if let Some(header) = line.trim().strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+        if let Some(header) = line.trim().strip_prefix('[').and_then(|line| line.strip_suffix(']'))
+        {
             let header = header.trim();
             is_in = header.strip_prefix("profile ").map_or(header, str::trim) == name;
         } else if let (true, Some((key, value))) = (is_in, line.split_once('='))
@@ -108,9 +115,13 @@ mod tests {
 
     #[test]
     fn a_profile_has_only_its_own_settings() {
-        let text = "[default]\nregion = a\n[profile old]\n# region = b\nregion=c\ns3 =\n    region = d\nendpoint_url = http://x?a=b\n[other]\nkey = e\n";
+        let text = "[default]\nregion = a\n[profile old]\n# region = b\nregion=c\ns3 =\n    \
+                    region = d\nendpoint_url = http://x?a=b\n[other]\nkey = e\n";
         let found = section(text, "old");
-        assert_eq!((found["region"].as_str(), found["endpoint_url"].as_str()), ("c", "http://x?a=b"));
+        assert_eq!(
+            (found["region"].as_str(), found["endpoint_url"].as_str()),
+            ("c", "http://x?a=b")
+        );
         assert!(!found.contains_key("key") && section(text, "ol").is_empty());
         assert_eq!(section(text, "other")["key"], "e");
     }

@@ -1,11 +1,13 @@
-//! `ferrozone sh key versions|undelete|restore`: shows versions of keys, and makes older ones current again.
+//! `ferrozone sh key versions|undelete|restore`: shows versions of keys, and makes older ones
+//! current again.
 //!
-//! The server lists versions by key, then the newest first. So a restore remembers only two versions of a key:
-//! the latest, and the one to make current. That one is copied onto its own key, which shares the data. Several
-//! keys are changed at once.
+//! The server lists versions by key, then the newest first. So a restore remembers only two
+//! versions of a key: the latest, and the one to make current. That one is copied onto its own key,
+//! which shares the data. Several keys are changed at once.
 //!
 //! Invariants:
-//! * A restore only adds versions and delete markers. So it needs a bucket whose versioning is enabled.
+//! * A restore only adds versions and delete markers. So it needs a bucket whose versioning is
+//!   enabled.
 //! * A key that somebody else changes meanwhile is left as it is.
 //!
 //! Not here: deleting versions (`ferrozone rm --version-id`, `ferrozone rb --force`).
@@ -31,7 +33,8 @@ use crate::show::{count, counter, printable, size, table};
 /// Maximum number of keys that are changed at once.
 const KEYS_AT_ONCE: usize = 16;
 
-/// Headers that may differ between versions that are otherwise the same. A restore does not bring locks back.
+/// Headers that may differ between versions that are otherwise the same. A restore does not bring
+/// locks back.
 const HEADERS_OF_ONE_VERSION: [&str; 8] = [
     "date",
     "last-modified",
@@ -103,7 +106,8 @@ impl<'a> Versions<'a> {
     async fn next(&mut self) -> anyhow::Result<Option<VersionEntry>> {
         loop {
             if let Some(version) = self.page.next() {
-                // A key is listed before longer ones that begin with it, so the first other key is the end.
+                // A key is listed before longer ones that begin with it, so the first other key is
+                // the end.
                 return Ok(Some(version).filter(|version| self.place.includes(&version.key)));
             }
             match self.pages.next().await.map_err(refused)? {
@@ -145,7 +149,8 @@ pub(super) async fn list(
         return print_json(&json!({ "items": items, "is_truncated": is_cut }));
     }
     let rows = found.into_iter().map(|version| {
-        let size = if version.is_delete_marker { "deleted".to_owned() } else { size(version.size_bytes) };
+        let size =
+            if version.is_delete_marker { "deleted".to_owned() } else { size(version.size_bytes) };
         let latest = if version.is_latest { "latest" } else { "" };
         vec![version.key, version.version_id, version.last_modified, size, latest.to_owned()]
     });
@@ -171,7 +176,11 @@ impl Choice {
             Self::Undelete => Ok(!version.is_delete_marker),
             Self::At(time) => {
                 let modified: Timestamp = version.last_modified.parse().with_context(|| {
-                    format!("read the time of version {} of {}", version.version_id, printable(&version.key))
+                    format!(
+                        "read the time of version {} of {}",
+                        version.version_id,
+                        printable(&version.key)
+                    )
                 })?;
                 Ok(modified <= time)
             }
@@ -221,7 +230,8 @@ impl FoundKey {
             _ if !latest.is_delete_marker => Ok(Action::Delete),
             _ if matches!(choice, Choice::Undelete) => Err(Failure {
                 reason: "no version left".to_owned(),
-                message: "all its versions were deleted for good, so it cannot come back".to_owned(),
+                message: "all its versions were deleted for good, so it cannot come back"
+                    .to_owned(),
             }),
             _ => Ok(Action::Keep),
         };
@@ -241,7 +251,9 @@ impl Keys<'_> {
     async fn next(&mut self) -> anyhow::Result<Option<FoundKey>> {
         while let Some(version) = self.versions.next().await? {
             match &mut self.current {
-                Some(current) if current.latest.key == version.key => current.add(version, self.choice)?,
+                Some(current) if current.latest.key == version.key => {
+                    current.add(version, self.choice)?
+                }
                 current => {
                     if let Some(complete) = current.replace(FoundKey::new(version, self.choice)?) {
                         return Ok(Some(complete));
@@ -265,16 +277,17 @@ impl From<Error> for Failure {
         match error.s3().map(|answer| answer.status.as_u16()) {
             Some(404 | 409 | 412) => Self {
                 reason: "changed meanwhile".to_owned(),
-                message:
-                    "it changed meanwhile, so it was left as it is; to restore it, run the command again"
-                        .to_owned(),
+                message: "it changed meanwhile, so it was left as it is; to restore it, run the \
+                          command again"
+                    .to_owned(),
             },
             _ => Self { reason: error.kind(), message: error.to_string() },
         }
     }
 }
 
-/// Changes a key, unless it is as it should be or this is a dry run. Returns what was done, or would be.
+/// Changes a key, unless it is as it should be or this is a dry run. Returns what was done, or
+/// would be.
 async fn perform(
     client: &S3Client,
     bucket: &str,
@@ -301,13 +314,15 @@ async fn perform(
     Ok(action)
 }
 
-/// Returns the headers with which a write fails if the key was changed since its versions were listed.
+/// Returns the headers with which a write fails if the key was changed since its versions were
+/// listed.
 fn if_still(latest: &VersionEntry) -> Result<HeaderMap, Error> {
     let (name, value) = match latest.is_delete_marker {
         true => (IF_NONE_MATCH, "*"),
         false => (IF_MATCH, latest.etag.as_str()),
     };
-    let value = HeaderValue::from_str(value).map_err(|_| Error::Response(format!("ETag {value:?}")))?;
+    let value =
+        HeaderValue::from_str(value).map_err(|_| Error::Response(format!("ETag {value:?}")))?;
     Ok(HeaderMap::from_iter([(name, value)]))
 }
 
@@ -318,8 +333,9 @@ async fn is_same(
     one: &VersionEntry,
     other: &VersionEntry,
 ) -> Result<bool, Error> {
-    let listed =
-        |version: &VersionEntry| (version.is_delete_marker, version.size_bytes, version.etag.clone());
+    let listed = |version: &VersionEntry| {
+        (version.is_delete_marker, version.size_bytes, version.etag.clone())
+    };
     Ok(listed(one) == listed(other)
         && attributes(client, bucket, one).await? == attributes(client, bucket, other).await?)
 }
@@ -395,7 +411,8 @@ impl Report {
     }
 }
 
-/// Makes the chosen version of each key at a place the current one. Deletes the keys that did not exist then.
+/// Makes the chosen version of each key at a place the current one. Deletes the keys that did not
+/// exist then.
 pub(super) async fn restore(
     client: &S3Client,
     is_json: bool,
@@ -407,8 +424,8 @@ pub(super) async fn restore(
     let bucket = place.bucket.as_str();
     if client.bucket_versioning(bucket).await.map_err(refused)? != Versioning::Enabled {
         return Err(Refusal::conflict(format!(
-            "versioning of bucket {bucket} is not enabled, so restoring a key could overwrite its data for good; enable \
-             versioning first"
+            "versioning of bucket {bucket} is not enabled, so restoring a key could overwrite \
+             its data for good; enable versioning first"
         ))
         .into());
     }
@@ -436,7 +453,9 @@ pub(super) async fn restore(
                 line.map_or(Ok(()), |line| bar.suspend(|| print(line.as_bytes())))?;
             }
             Ok((address, Err(failure))) => {
-                bar.suspend(|| eprintln!("ferrozone: {address} was not restored: {}", failure.message));
+                bar.suspend(|| {
+                    eprintln!("ferrozone: {address} was not restored: {}", failure.message)
+                });
                 report.add_failure(failure.reason);
             }
             // No more keys follow, but those found before are still being restored.
@@ -470,7 +489,8 @@ mod tests {
     const OBJECT: bool = false;
     const MARKER: bool = true;
 
-    /// Decides about a key with these versions, each written in another minute. The newest is the first.
+    /// Decides about a key with these versions, each written in another minute. The newest is the
+    /// first.
     fn decide(versions: &[(u8, bool)], choice: Choice) -> String {
         let mut versions = versions.iter().map(|&(minute, is_delete_marker)| VersionEntry {
             key: "k".to_owned(),
@@ -528,7 +548,8 @@ mod tests {
 
     #[test]
     fn a_slash_at_the_end_means_all_keys_below() {
-        let place = |address: &str, prefix| PlaceArgs { address: address.to_owned(), prefix }.place();
+        let place =
+            |address: &str, prefix| PlaceArgs { address: address.to_owned(), prefix }.place();
         for (address, prefix, key, is_prefix) in [
             ("/s3v/b/a/c", false, "a/c", false),
             ("/s3v/b/a/c", true, "a/c", true),

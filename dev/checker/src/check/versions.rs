@@ -6,11 +6,11 @@
 //!   remove   takes a version out; if it was the newest, the one below it becomes visible
 //! ```
 //!
-//! A new version with the id `null` replaces the one that had this id. What is shown as of an index must be what the
-//! stack held at that index.
+//! A new version with the id `null` replaces the one that had this id. What is shown as of an index
+//! must be what the stack held at that index.
 //!
-//! If a removal has no answer, its version may be shown or not. If a write has no answer, its version becomes known
-//! when it is shown, because its id contains the index.
+//! If a removal has no answer, its version may be shown or not. If a write has no answer, its
+//! version becomes known when it is shown, because its id contains the index.
 //!
 //! Not here: the order of indexes, which is checked for all operations alike.
 
@@ -29,7 +29,8 @@ struct Life {
     added: u64,
     /// The Raft index at which it was removed or replaced, if it was.
     removed: Option<u64>,
-    /// The event from which on it may be gone, because a removal has no answer. `u64::MAX` if there is none.
+    /// The event from which on it may be gone, because a removal has no answer. `u64::MAX` if there
+    /// is none.
     doubted: u64,
 }
 
@@ -57,7 +58,9 @@ impl<'h> Checker<'h> {
                 Answer::Shown { versions, as_of } => {
                     (*as_of, known.may_show(look, versions, *as_of, op.ended))
                 }
-                Answer::Added { index, .. } => (index - 1, known.may_show(look, &[], index - 1, op.ended)),
+                Answer::Added { index, .. } => {
+                    (index - 1, known.may_show(look, &[], index - 1, op.ended))
+                }
                 Answer::Absent => {
                     let (low, high) = self.span(op);
                     (low, known.may_lack(look, low, high, op.ended))
@@ -80,18 +83,22 @@ impl<'h> Checker<'h> {
             let known = keys.entry(key).or_insert_with(|| Key { history, key, lives: Vec::new() });
             let place = known.lives.partition_point(|life| life.added < added);
             if known.lives.get(place).is_none_or(|life| life.added != added) {
-                known.lives.insert(place, Life { version, added, removed: None, doubted: u64::MAX });
+                known
+                    .lives
+                    .insert(place, Life { version, added, removed: None, doubted: u64::MAX });
                 return true;
             }
             false
         };
         for op in &history.ops {
-            if let (Some(key), Answer::Added { index, version }) = (op.ask.writes_to(), &op.answer) {
+            if let (Some(key), Answer::Added { index, version }) = (op.ask.writes_to(), &op.answer)
+            {
                 add(key, *index, *version);
             }
         }
         for op in &history.ops {
-            let (Ask::Look { key, .. }, Answer::Shown { versions, .. }) = (&op.ask, &op.answer) else {
+            let (Ask::Look { key, .. }, Answer::Shown { versions, .. }) = (&op.ask, &op.answer)
+            else {
                 continue;
             };
             for version in versions {
@@ -100,7 +107,8 @@ impl<'h> Checker<'h> {
                     && !is_unanswered(history, *key, version, op.ended)
                 {
                     self.wrong.push(format!(
-                        "op {} is shown {version:?} of key {key}, which nobody may have written there",
+                        "op {} is shown {version:?} of key {key}, which nobody may have written \
+                         there",
                         op.id
                     ));
                 }
@@ -129,8 +137,9 @@ impl<'h> Checker<'h> {
         keys
     }
 
-    /// Checks that no locked version was deleted. A lock and a deletion can both succeed only in this order, because
-    /// what is deleted cannot be locked. So a deletion is wrong unless the lock may have been lifted in between.
+    /// Checks that no locked version was deleted. A lock and a deletion can both succeed only in
+    /// this order, because what is deleted cannot be locked. So a deletion is wrong unless the lock
+    /// may have been lifted in between.
     fn check_locks(&mut self) {
         let history = self.history;
         let locks: Vec<(&Op, (KeyIndex, VersionName), Lock)> = history
@@ -142,14 +151,18 @@ impl<'h> Checker<'h> {
             })
             .collect();
         for op in &history.ops {
-            let (Ask::Remove { key, version }, Answer::Deleted { .. }) = (&op.ask, &op.answer) else {
+            let (Ask::Remove { key, version }, Answer::Deleted { .. }) = (&op.ask, &op.answer)
+            else {
                 continue;
             };
             let changes = locks.iter().filter(|(_, of, _)| *of == (*key, *version));
             let is_lifted_after = |begun: u64| {
                 changes.clone().any(|(lift, _, lock)| {
                     let may_have_worked = matches!(lift.answer, Answer::Locked | Answer::Unknown);
-                    *lock == Lock::NoHold && may_have_worked && lift.ended > begun && lift.begun < op.ended
+                    *lock == Lock::NoHold
+                        && may_have_worked
+                        && lift.ended > begun
+                        && lift.begun < op.ended
                 })
             };
             let ignored = changes.clone().find(|(set, _, lock)| {
@@ -161,7 +174,8 @@ impl<'h> Checker<'h> {
                     }
             });
             if let Some((set, ..)) = ignored {
-                self.wrong.push(format!("a locked version was deleted: {op:?} in spite of {set:?}"));
+                self.wrong
+                    .push(format!("a locked version was deleted: {op:?} in spite of {set:?}"));
             }
         }
     }
@@ -186,15 +200,18 @@ impl Key<'_> {
 
     /// Returns the versions at an index, the newest first.
     fn at(&self, index: u64) -> impl Iterator<Item = &Life> {
-        let is_there = move |life: &&Life| life.added <= index && life.removed.is_none_or(|end| index < end);
+        let is_there =
+            move |life: &&Life| life.added <= index && life.removed.is_none_or(|end| index < end);
         self.lives.iter().rev().filter(is_there)
     }
 
-    /// Whether a read as of an index, which was answered at event `ended`, may have shown exactly these versions.
+    /// Whether a read as of an index, which was answered at event `ended`, may have shown exactly
+    /// these versions.
     fn may_show(&self, look: Look, shown: &[Version], index: u64, ended: u64) -> bool {
         // Nobody knows the index of an unanswered write if its version has no id.
         let is_placeless = |version: &Version| {
-            version.name == VersionName::Null && is_unanswered(self.history, self.key, version, ended)
+            version.name == VersionName::Null
+                && is_unanswered(self.history, self.key, version, ended)
         };
         let mut shown = shown.iter().peekable();
         match look {
@@ -204,7 +221,9 @@ impl Key<'_> {
                         .next_if(|version| **version != life.version && is_placeless(version))
                         .is_some()
                     {}
-                    if shown.next_if(|version| **version == life.version).is_none() && life.doubted >= ended {
+                    if shown.next_if(|version| **version == life.version).is_none()
+                        && life.doubted >= ended
+                    {
                         return false;
                     }
                 }
@@ -213,7 +232,9 @@ impl Key<'_> {
             Look::GetVersion(name) => match shown.next() {
                 // A delete marker cannot be read.
                 None => self.at(index).all(|life| {
-                    life.version.name != name || life.version.content.is_none() || life.doubted < ended
+                    life.version.name != name
+                        || life.version.content.is_none()
+                        || life.doubted < ended
                 }),
                 Some(version) => {
                     let is_there = self.at(index).any(|life| life.version == *version);
@@ -310,10 +331,14 @@ mod tests {
         }
 
         fn look(&mut self, look: Look, versions: &[Version], as_of: u64) {
-            self.now(Ask::Look { key: 0, look }, Answer::Shown { versions: versions.to_vec(), as_of });
+            self.now(
+                Ask::Look { key: 0, look },
+                Answer::Shown { versions: versions.to_vec(), as_of },
+            );
         }
 
-        /// Returns the number of violations since the last call, and forgets the last operation if there was one.
+        /// Returns the number of violations since the last call, and forgets the last operation if
+        /// there was one.
         fn wrong(&mut self) -> usize {
             let count = check(&self.0).len();
             if count > 0 {
@@ -357,7 +382,11 @@ mod tests {
         assert_eq!(script.wrong(), 1, "an older version is not visible");
         script.now(Ask::Look { key: 0, look: Look::GetVersion(first.name) }, Answer::Absent);
         assert_eq!(script.wrong(), 1, "the version is there");
-        script.look(Look::ListVersions, &[Version { name: id(7), content: Some(0) }, second, first], 8);
+        script.look(
+            Look::ListVersions,
+            &[Version { name: id(7), content: Some(0) }, second, first],
+            8,
+        );
         assert!(script.wrong() > 0, "nobody wrote it");
     }
 
@@ -392,7 +421,8 @@ mod tests {
         let mut script = Script::default();
         let put = |script: &mut Script, index| {
             let version = Version { name: id(index), content: Some(script.0.ops.len() as OpId) };
-            let ask = Ask::Put { key: 0, condition: Condition::IfAbsent, bytes: 1, by_upload: false };
+            let ask =
+                Ask::Put { key: 0, condition: Condition::IfAbsent, bytes: 1, by_upload: false };
             script.now(ask, Answer::Added { index, version });
         };
         script.put(5, BY_ID);

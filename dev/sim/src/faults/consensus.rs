@@ -1,4 +1,5 @@
-//! Faults that test one question of consensus each, at moments that chance alone seldom brings together.
+//! Faults that test one question of consensus each, at moments that chance alone seldom brings
+//! together.
 //!
 //! ```text
 //!   lose_words       the leader acknowledges a write, and is cut off before its peers learn that it was committed
@@ -35,9 +36,9 @@ const FORGET_LIMIT: Duration = Duration::from_secs(30);
 /// How often the logs are checked meanwhile.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Cuts the leader off while its last messages are on their way. Its peers hold what it acknowledged, but do not know
-/// that it was committed. So a peer that answers from what it has applied gives a stale answer. Clients read more than
-/// they write.
+/// Cuts the leader off while its last messages are on their way. Its peers hold what it
+/// acknowledged, but do not know that it was committed. So a peer that answers from what it has
+/// applied gives a stale answer. Clients read more than they write.
 pub(super) async fn lose_words(run: &Rc<Run>, draws: &mut ChaCha8Rng) {
     let cluster = &run.cluster;
     let Some((leader, peers)) = leader_and_peers(run).await else { return };
@@ -69,13 +70,15 @@ pub(super) async fn lose_words(run: &Rc<Run>, draws: &mut ChaCha8Rng) {
     run.set_busy(false);
 }
 
-/// Cuts a follower off until the logs of the others have dropped what it lacks. It returns at the moment when the
-/// leader is lost, so that its vote counts. The new leader sends it a snapshot, and it dies while it installs that.
+/// Cuts a follower off until the logs of the others have dropped what it lacks. It returns at the
+/// moment when the leader is lost, so that its vote counts. The new leader sends it a snapshot, and
+/// it dies while it installs that.
 pub(super) async fn die_at_snapshot(run: &Rc<Run>, draws: &mut ChaCha8Rng) {
     let cluster = &run.cluster;
     let Some((leader, peers)) = leader_and_peers(run).await else { return };
     let Some(behind) = peers.choose(draws).copied() else { return };
-    let others: Vec<NodeIndex> = cluster.metas().into_iter().filter(|other| *other != behind).collect();
+    let others: Vec<NodeIndex> =
+        cluster.metas().into_iter().filter(|other| *other != behind).collect();
     cut_both(run, &[behind], &others);
     let has_forgotten = flood_until_forgotten(run, behind, &others).await;
     cluster.network.heal();
@@ -88,8 +91,11 @@ pub(super) async fn die_at_snapshot(run: &Rc<Run>, draws: &mut ChaCha8Rng) {
         cluster.network.sever(leader, other);
         cluster.network.sever(other, leader);
     }
-    let steps =
-        ["consensus_snapshot_log_reset", "consensus_snapshot_log_reset", "consensus_snapshot_renamed"];
+    let steps = [
+        "consensus_snapshot_log_reset",
+        "consensus_snapshot_log_reset",
+        "consensus_snapshot_renamed",
+    ];
     run.world.die_at(steps.choose(draws).map(|step| (*step, 0)));
     tokio::time::sleep(Duration::from_millis(draws.random_range(4000..9000))).await;
     run.world.die_at(None);
@@ -129,7 +135,8 @@ async fn flood_until_forgotten(run: &Rc<Run>, behind: NodeIndex, others: &[NodeI
         has_forgotten = true;
         for other in others {
             let info = run.cluster.group_of("om", *other).await;
-            has_forgotten &= info.is_some_and(|info| info.log_first_index > lagging.log_last_index + 1);
+            has_forgotten &=
+                info.is_some_and(|info| info.log_first_index > lagging.log_last_index + 1);
         }
     }
     for flooder in flooders {

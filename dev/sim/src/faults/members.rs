@@ -6,11 +6,12 @@
 //!   successor    disks wiped -> waits -> learner -> voter -> the lost one is removed    (as `admin replace-node` does)
 //! ```
 //!
-//! The operator repeats calls that got no answer, but first checks whether they took effect. The node keeps its
-//! address, so messages to its former self reach another member.
+//! The operator repeats calls that got no answer, but first checks whether they took effect. The
+//! node keeps its address, so messages to its former self reach another member.
 //!
 //! Invariants:
-//! * Only one node is replaced at a time, and only of three or more, so that the others are a majority.
+//! * Only one node is replaced at a time, and only of three or more, so that the others are a
+//!   majority.
 //!
 //! Not here: the check that all are members in the end (`audit`).
 
@@ -100,7 +101,12 @@ fn stands(info: &GroupInfo, raft_id: u64) -> Option<MemberRole> {
 }
 
 /// Requests a change until the group's leader reports that it is done.
-async fn until(run: &Rc<Run>, group: &str, change: MembershipChange, is_done: impl Fn(&GroupInfo) -> bool) {
+async fn until(
+    run: &Rc<Run>,
+    group: &str,
+    change: MembershipChange,
+    is_done: impl Fn(&GroupInfo) -> bool,
+) {
     let (om, scm) = (run.cluster.om(), run.cluster.scm());
     let mut told = String::new();
     while !run.has_failed() {

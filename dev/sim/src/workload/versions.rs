@@ -1,6 +1,8 @@
-//! The clients of versioned buckets. They write, delete, restore, remove, lock and list versions of a few keys.
+//! The clients of versioned buckets. They write, delete, restore, remove, lock and list versions of
+//! a few keys.
 //!
-//! One bucket has an object lock. The versioning of the other one is suspended and enabled again all the time.
+//! One bucket has an object lock. The versioning of the other one is suspended and enabled again
+//! all the time.
 //!
 //! Not here: how an operation is carried out (`gateway`).
 
@@ -33,7 +35,9 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
     let mut has_buckets = false;
     while !run.is_load_over() {
         run.pause(&mut draws).await;
-        let Some((index, gateway)) = run.cluster.gateways().choose(&mut draws).cloned() else { continue };
+        let Some((index, gateway)) = run.cluster.gateways().choose(&mut draws).cloned() else {
+            continue;
+        };
         if !has_buckets || draws.random_ratio(1, 40) {
             let is_enabled = draws.random();
             let set = node::enter(Some(index), || {
@@ -61,7 +65,9 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
         let (answer, _) = future::join(answer, future::OptionFuture::from(rival)).await;
         match (ask, answer) {
             (_, Answer::Added { version, .. }) => known.insert(0, version),
-            (Ask::Look { look: Look::ListVersions, .. }, Answer::Shown { versions, .. }) => *known = versions,
+            (Ask::Look { look: Look::ListVersions, .. }, Answer::Shown { versions, .. }) => {
+                *known = versions
+            }
             (Ask::Remove { version, .. }, Answer::Deleted { .. }) => {
                 known.retain(|known| known.name != version);
             }

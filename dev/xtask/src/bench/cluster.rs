@@ -1,7 +1,9 @@
-//! Measures PUT and GET of small and large objects through two gateways, three datanodes and three meta nodes.
+//! Measures PUT and GET of small and large objects through two gateways, three datanodes and three
+//! meta nodes.
 //!
-//! The load comes from `ferrozone bench`, whose connections use the gateways in turn. Every byte of an object is
-//! written to three datanodes, and all of them share the machine's cores and disk here.
+//! The load comes from `ferrozone bench`, whose connections use the gateways in turn. Every byte of
+//! an object is written to three datanodes, and all of them share the machine's cores and disk
+//! here.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -16,7 +18,8 @@ use crate::rig::{Rig, Role, Shape};
 use crate::server::resident_bytes;
 use crate::workspace::{Profile, Workspace};
 
-/// Size of the volume: three replicas of the space below and of data that waits for deletion, logs, and metadata.
+/// Size of the volume: three replicas of the space below and of data that waits for deletion, logs,
+/// and metadata.
 const VOLUME_BYTES: u64 = 24 << 30;
 /// Maximum size of the distinct objects of a cell. Beyond it, keys are overwritten.
 const SPACE: &str = "1GiB";
@@ -24,7 +27,8 @@ const SPACE: &str = "1GiB";
 /// What `bench-cluster` measures.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Object sizes, each with the numbers of connections to measure: `SIZE:CONNECTIONS[+CONNECTIONS]`.
+    /// Object sizes, each with the numbers of connections to measure:
+    /// `SIZE:CONNECTIONS[+CONNECTIONS]`.
     #[arg(long, value_delimiter = ',', default_value = "4KiB:1+64,64MiB:1+8")]
     cells: Vec<String>,
     /// Duration of a cell.
@@ -83,8 +87,9 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
 
     print_heading(workspace, &binary, "A cluster on one machine", &volume)?;
     println!(
-        "- {metas} meta nodes, {datanodes} datanodes, {gateways} gateways, a process each; three replicas, \
-         fdatasynced on each before the answer; requests and payloads signed; {} a cell\n",
+        "- {metas} meta nodes, {datanodes} datanodes, {gateways} gateways, a process each; three \
+         replicas, fdatasynced on each before the answer; requests and payloads signed; {} a \
+         cell\n",
         arguments.duration
     );
     let head = [
@@ -105,7 +110,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let mut is_well = true;
     for cells in &arguments.cells {
         let (size, connections) = cells.split_once(':').context("a cell is SIZE:CONNECTIONS")?;
-        let report = bench(&binary, &rig, size, &connections.replace('+', ","), &arguments.duration)?;
+        let report =
+            bench(&binary, &rig, size, &connections.replace('+', ","), &arguments.duration)?;
         for cell in &report.cells {
             println!("{}", cell.row(size));
             is_well &= cell.failures == 0;
@@ -156,7 +162,8 @@ impl Cell {
     fn row(&self, size: &str) -> String {
         let cpu = |time: Option<f64>| time.map_or_else(|| "-".to_owned(), shown);
         let of = |role| cpu(self.server_cpu_ms_per_operation_by_name.get(name_of(role)).copied());
-        let failed = if self.failures > 0 { format!(" ({} FAILED)", self.failures) } else { String::new() };
+        let failed =
+            if self.failures > 0 { format!(" ({} FAILED)", self.failures) } else { String::new() };
         row([
             self.operation.to_uppercase() + &failed,
             size.to_owned(),

@@ -1,7 +1,8 @@
 //! Measures what a process has used, from /proc and from its own metrics.
 //!
-//! Processor time is the user and system time of all its threads, in the kernel's ticks of 10 ms. Bytes written are
-//! those that the process made dirty. The work of kernel threads that write them to disk is not counted.
+//! Processor time is the user and system time of all its threads, in the kernel's ticks of 10 ms.
+//! Bytes written are those that the process made dirty. The work of kernel threads that write them
+//! to disk is not counted.
 
 use std::fs;
 use std::path::Path;
@@ -31,7 +32,8 @@ impl Spent {
     pub(super) fn by_meta(node: &Node) -> Result<Self> {
         let pid = node.pid().with_context(|| format!("{} is down", node.name))?;
         let metrics = get(&node.admin, "/metrics").context("read a node's metrics")?;
-        let of_om = |name: &str| metric(&metrics, name, "om").with_context(|| format!("no metric {name}"));
+        let of_om =
+            |name: &str| metric(&metrics, name, "om").with_context(|| format!("no metric {name}"));
         Ok(Self {
             cpu_ms: cpu_ms(&pid.to_string())?,
             written_bytes: written_bytes(pid)?,
@@ -55,13 +57,14 @@ impl Spent {
 
 /// Returns the processor time that a process (an id or `self`) has used so far.
 pub(super) fn cpu_ms(process: &str) -> Result<f64> {
-    let stat =
-        fs::read_to_string(format!("/proc/{process}/stat")).context("read a process's processor time")?;
+    let stat = fs::read_to_string(format!("/proc/{process}/stat"))
+        .context("read a process's processor time")?;
     let ticks = ticks(&stat).context("parse a process's processor time")?;
     Ok(ticks as f64 * 1000.0 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// Returns user and system time. The command, which is the second field, may contain spaces and parentheses.
+/// Returns user and system time. The command, which is the second field, may contain spaces and
+/// parentheses.
 fn ticks(stat: &str) -> Option<u64> {
     let mut fields = stat[stat.rfind(')')? + 1..].split_ascii_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
@@ -70,8 +73,10 @@ fn ticks(stat: &str) -> Option<u64> {
 }
 
 fn written_bytes(pid: u32) -> Result<f64> {
-    let io = fs::read_to_string(format!("/proc/{pid}/io")).context("read what a process has written")?;
-    let line = io.lines().find_map(|line| line.strip_prefix("write_bytes:")).context("no write_bytes")?;
+    let io =
+        fs::read_to_string(format!("/proc/{pid}/io")).context("read what a process has written")?;
+    let line =
+        io.lines().find_map(|line| line.strip_prefix("write_bytes:")).context("no write_bytes")?;
     line.trim().parse().context("parse write_bytes")
 }
 
@@ -118,8 +123,8 @@ mod tests {
 
     #[test]
     fn a_metric_is_found_by_its_group() {
-        let text = "# TYPE log_bytes counter\nlog_bytes{group=\"scm\"} 7\nlog_bytes{group=\"om\"} 12\n\
-                    log_bytes_more{group=\"om\"} 1\n";
+        let text = "# TYPE log_bytes counter\nlog_bytes{group=\"scm\"} 7\n\
+                    log_bytes{group=\"om\"} 12\nlog_bytes_more{group=\"om\"} 1\n";
         assert_eq!(metric(text, "log_bytes", "om"), Some(12.0));
         assert_eq!(metric(text, "log_bytes", "datanode"), None);
         assert_eq!(metric(text, "log", "om"), None);

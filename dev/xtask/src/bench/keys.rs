@@ -1,8 +1,10 @@
-//! Measures how one voter of OM changes with millions of keys: its rate, memory, files, listings and restarts.
+//! Measures how one voter of OM changes with millions of keys: its rate, memory, files, listings
+//! and restarts.
 //!
-//! One client process commits keys through the real server, as in `bench-om`. Each step prints a row. After some steps
-//! the node is killed with SIGKILL right after its last commit and started again; the time to the first answer counts
-//! from the start of the process. SCM runs in the same process and is counted with OM.
+//! One client process commits keys through the real server, as in `bench-om`. Each step prints a
+//! row. After some steps the node is killed with SIGKILL right after its last commit and started
+//! again; the time to the first answer counts from the start of the process. SCM runs in the same
+//! process and is counted with OM.
 
 use std::time::Duration;
 
@@ -54,7 +56,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let base = arguments.common.dir.clone().unwrap_or_else(|| workspace.target("bench-keys"));
     let volume = Volume::create(&base, arguments.volume_gib << 30)?;
     let shape = Shape { metas: 1, datanodes: 1, gateways: 1 };
-    let mut rig = Rig::create(&binary, &volume.path().join("rig"), shape, &[("FERROZONE_LOG", "warn")])?;
+    let mut rig =
+        Rig::create(&binary, &volume.path().join("rig"), shape, &[("FERROZONE_LOG", "warn")])?;
     rig.start_all()?;
     let meta = rig.names(Role::Meta)[0].clone();
     let runtime = runtime()?;
@@ -96,7 +99,11 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         };
         println!("{}", figures.row(keys, &outcome, &spent, &pages, restart));
     }
-    println!("\naim: a restart serves within {} s: {}", RESTART_LIMIT.as_secs(), verdict(is_within));
+    println!(
+        "\naim: a restart serves within {} s: {}",
+        RESTART_LIMIT.as_secs(),
+        verdict(is_within)
+    );
     Ok(is_within)
 }
 
@@ -125,7 +132,14 @@ impl Figures {
         })
     }
 
-    fn row(&self, keys: u64, outcome: &Outcome, spent: &Spent, pages: &[f64], restart: String) -> String {
+    fn row(
+        &self,
+        keys: u64,
+        outcome: &Outcome,
+        spent: &Spent,
+        pages: &[f64],
+        restart: String,
+    ) -> String {
         let commits = outcome.commits as f64;
         let (median, slowest) = (pages[pages.len() / 2], pages[pages.len() - 1]);
         row([
@@ -148,7 +162,8 @@ impl Figures {
     }
 }
 
-/// Kills the node with SIGKILL, and measures the time from a new start until a look-up of the last key is answered.
+/// Kills the node with SIGKILL, and measures the time from a new start until a look-up of the last
+/// key is answered.
 fn restart(
     rig: &mut Rig,
     meta: &str,

@@ -1,7 +1,8 @@
 //! Measures how many keys per second a replicated OM commits, and what a commit costs each replica.
 //!
-//! A gateway makes the bucket, and three datanodes let SCM open containers. After that only the meta nodes work (see
-//! `om_load`). SCM runs in their processes and is counted with OM, but does next to nothing.
+//! A gateway makes the bucket, and three datanodes let SCM open containers. After that only the
+//! meta nodes work (see `om_load`). SCM runs in their processes and is counted with OM, but does
+//! next to nothing.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -51,7 +52,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let base = arguments.common.dir.clone().unwrap_or_else(|| workspace.target("bench-om"));
     let volume = Volume::create(&base, VOLUME_BYTES)?;
     let shape = Shape { metas: arguments.voters, datanodes: 3, gateways: 1 };
-    let mut rig = Rig::create(&binary, &volume.path().join("rig"), shape, &[("FERROZONE_LOG", "warn")])?;
+    let mut rig =
+        Rig::create(&binary, &volume.path().join("rig"), shape, &[("FERROZONE_LOG", "warn")])?;
     rig.start_all()?;
 
     let runtime = runtime()?;
@@ -60,7 +62,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let leader = runtime.block_on(load.leader(&rig))?;
     let before = Counters::read(&rig)?;
     let profiler = profile(&rig, &leader, arguments)?;
-    let outcome = runtime.block_on(load.run(Until::Elapsed(Duration::from_secs(arguments.seconds))))?;
+    let outcome =
+        runtime.block_on(load.run(Until::Elapsed(Duration::from_secs(arguments.seconds))))?;
     let after = Counters::read(&rig)?;
     if let Some(mut profiler) = profiler {
         profiler.wait().context("wait for perf")?;
@@ -92,8 +95,9 @@ struct Counters {
 impl Counters {
     fn read(rig: &Rig) -> Result<Self> {
         let metas = rig.nodes().iter().filter(|node| node.role == Role::Meta);
-        let nodes =
-            metas.map(|node| Ok((node.name.clone(), Spent::by_meta(node)?))).collect::<Result<_>>()?;
+        let nodes = metas
+            .map(|node| Ok((node.name.clone(), Spent::by_meta(node)?)))
+            .collect::<Result<_>>()?;
         Ok(Self { nodes, client_cpu_ms: cpu_ms("self")? })
     }
 
@@ -162,7 +166,8 @@ fn print(arguments: &Arguments, outcome: &Outcome, spent: &Counters, leader: &st
 /// Runs `perf record` on the leader for the time that is measured, but at most 10 s.
 fn profile(rig: &Rig, leader: &str, arguments: &Arguments) -> Result<Option<Child>> {
     let Some(file) = &arguments.profile else { return Ok(None) };
-    let node = rig.nodes().iter().find(|node| node.name == leader).context("the leader is no node")?;
+    let node =
+        rig.nodes().iter().find(|node| node.name == leader).context("the leader is no node")?;
     let pid = node.pid().context("the leader is down")?.to_string();
     let mut command = Command::new("perf");
     command.args(["record", "-q", "-F", "499", "--call-graph", "dwarf,16384", "-o"]).arg(file);

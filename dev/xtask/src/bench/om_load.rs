@@ -1,11 +1,12 @@
-//! Clients that load OM like gateways: over HTTP with the cluster's key, in one session, each with a loan of block ids.
+//! Clients that load OM like gateways: over HTTP with the cluster's key, in one session, each with
+//! a loan of block ids.
 //!
-//! Each client commits one key with one block after the other and waits for each answer. It commits the same as a PUT
-//! of 4 KiB, with ids from real loans. Nothing is written to datanodes, so the blocks exist only in OM. One command in
-//! 257 takes a loan.
+//! Each client commits one key with one block after the other and waits for each answer. It commits
+//! the same as a PUT of 4 KiB, with ids from real loans. Nothing is written to datanodes, so the
+//! blocks exist only in OM. One command in 257 takes a loan.
 //!
-//! Names are scattered over the bucket, like the names of many writers. In ascending order the tree would grow only at
-//! one edge, which is cheaper than the case to be measured.
+//! Names are scattered over the bucket, like the names of many writers. In ascending order the tree
+//! would grow only at one edge, which is cheaper than the case to be measured.
 //!
 //! Not here: the processes (`crate::rig`), their processor time (`cost`).
 
@@ -26,8 +27,8 @@ use wire::ids::{BlockId, LocalId};
 use wire::limits::LOAN_IDS_MAX;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    Authority, BucketRef, CommitKey, GetBucket, GetSigningKey, KeyAttributes, ListKeys, Loan, LookupKey,
-    StorageClass, TakeLoan, UserId, WriteCondition, WriteContext,
+    Authority, BucketRef, CommitKey, GetBucket, GetSigningKey, KeyAttributes, ListKeys, Loan,
+    LookupKey, StorageClass, TakeLoan, UserId, WriteCondition, WriteContext,
 };
 use wire::operator::GetGroup;
 
@@ -111,12 +112,14 @@ impl OmLoad {
         let (access_key, _) = rig.access_key()?;
         let scope = ["20260101", "us-east-1", "s3"].map(str::to_owned);
         let [day, region, service] = scope;
-        let signing =
-            session.call(GetSigningKey { access_key: access_key.clone(), day, region, service }).await;
+        let signing = session
+            .call(GetSigningKey { access_key: access_key.clone(), day, region, service })
+            .await;
         let signing = signing.context("ask for the root user")?;
         let namespace = Namespace {
             session,
-            bucket: bucket.reference(Authority { access_key, access_version: signing.access_version }),
+            bucket: bucket
+                .reference(Authority { access_key, access_version: signing.access_version }),
             owner: signing.user.id,
             replication,
             next: AtomicU64::new(0),
@@ -125,7 +128,8 @@ impl OmLoad {
         Ok(Self { namespace: Arc::new(namespace), clients, transport })
     }
 
-    /// Lets all clients commit at once. Any failure ends the run, because a rate with failures means nothing.
+    /// Lets all clients commit at once. Any failure ends the run, because a rate with failures
+    /// means nothing.
     pub(super) async fn run(&mut self, until: Until) -> Result<Outcome> {
         let watch = Stopwatch::start();
         let mut runs: JoinSet<Result<(Client, Histogram<u64>)>> = JoinSet::new();
@@ -144,8 +148,9 @@ impl OmLoad {
     /// Returns the node whose replica of OM leads.
     pub(super) async fn leader(&self, rig: &Rig) -> Result<String> {
         for node in rig.nodes().iter().filter(|node| node.role == Role::Meta) {
-            let group =
-                call_om(&self.stub(&node.internal)?, GetGroup {}).await.context("ask for the group")?;
+            let group = call_om(&self.stub(&node.internal)?, GetGroup {})
+                .await
+                .context("ask for the group")?;
             if group.leader == Some(group.raft_id) {
                 return Ok(node.name.clone());
             }
@@ -153,7 +158,8 @@ impl OmLoad {
         anyhow::bail!("no node leads om")
     }
 
-    /// Asks one node once for the last committed key. Returns whether it answered, which shows that it has all commits.
+    /// Asks one node once for the last committed key. Returns whether it answered, which shows that
+    /// it has all commits.
     pub(super) async fn finds_last_key(&self, internal: &str) -> Result<bool> {
         let committed = self.namespace.next.load(Ordering::Relaxed);
         ensure!(committed > 0, "nothing was committed");
@@ -166,7 +172,8 @@ impl OmLoad {
         }
     }
 
-    /// Returns the times of listing 1,000 keys from each of `pages` places, in milliseconds, ascending.
+    /// Returns the times of listing 1,000 keys from each of `pages` places, in milliseconds,
+    /// ascending.
     pub(super) async fn pages(&self, pages: u64) -> Result<Vec<f64>> {
         let mut times = Vec::new();
         for place in 0..pages {
@@ -244,7 +251,13 @@ impl Namespace {
         }
     }
 
-    fn commit(&self, context: WriteContext, key: &KeyName, number: u64, block: BlockId) -> CommitKey {
+    fn commit(
+        &self,
+        context: WriteContext,
+        key: &KeyName,
+        number: u64,
+        block: BlockId,
+    ) -> CommitKey {
         let digest = BlockDigest(number);
         CommitKey {
             context,
@@ -262,7 +275,13 @@ impl Namespace {
             },
             checksum: Some((ChecksumAlgorithm::Crc64Nvme, ChecksumKind::FullObject)),
             checksums: vec![Checksum::full(ChecksumAlgorithm::Crc64Nvme, number.to_be_bytes())],
-            blocks: vec![BlockEntry { block, offset: 0, length: KEY_BYTES, block_length: KEY_BYTES, digest }],
+            blocks: vec![BlockEntry {
+                block,
+                offset: 0,
+                length: KEY_BYTES,
+                block_length: KEY_BYTES,
+                digest,
+            }],
             settings: Default::default(),
         }
     }

@@ -1,7 +1,9 @@
-//! The storage of a measured cluster: a loop-mounted ext4 file system, as in `dev/bench/compare.py`.
+//! The storage of a measured cluster: a loop-mounted ext4 file system, as in
+//! `dev/bench/compare.py`.
 //!
-//! The machine's own file system may have no journal, or a very slow one, so runs on different machines would not be
-//! comparable. Without root this is a plain directory, and the report says so.
+//! The machine's own file system may have no journal, or a very slow one, so runs on different
+//! machines would not be comparable. Without root this is a plain directory, and the report says
+//! so.
 //!
 //! Invariant: dropping the volume unmounts and removes it, unless something still uses it.
 
@@ -32,7 +34,9 @@ impl Volume {
         let mut volume = Self { base: base.to_owned(), path, is_mounted: false };
         match volume.mount(bytes) {
             Ok(()) => volume.is_mounted = true,
-            Err(error) => eprintln!("warning: no loop-mounted volume, a plain directory is used: {error:#}"),
+            Err(error) => {
+                eprintln!("warning: no loop-mounted volume, a plain directory is used: {error:#}")
+            }
         }
         Ok(volume)
     }
@@ -41,7 +45,8 @@ impl Volume {
         let image = self.base.join("image");
         let file = fs::File::create(&image).context("make the volume's image")?;
         file.set_len(bytes).context("size the volume's image")?;
-        // Initialise everything now. Otherwise the kernel would do it later, in the middle of a measurement.
+        // Initialise everything now. Otherwise the kernel would do it later, in the middle of a
+        // measurement.
         let extended = "lazy_itable_init=0,lazy_journal_init=0";
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", "-E", extended]).arg(&image))?;
         run(Command::new("mount").args(["-o", "loop,noatime"]).arg(&image).arg(&self.path))
@@ -85,6 +90,10 @@ fn is_mounted(path: &Path) -> Result<bool> {
 fn run(command: &mut Command) -> Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();
     let outcome = command.output().with_context(|| format!("start {name}"))?;
-    ensure!(outcome.status.success(), "{name}: {}", String::from_utf8_lossy(&outcome.stderr).trim());
+    ensure!(
+        outcome.status.success(),
+        "{name}: {}",
+        String::from_utf8_lossy(&outcome.stderr).trim()
+    );
     Ok(())
 }

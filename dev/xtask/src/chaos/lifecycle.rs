@@ -1,10 +1,11 @@
 //! Lifecycle rules under faults: they remove what they name, and nothing else.
 //!
-//! Each round writes new keys before its fault. Some of their versions are named by rules, which remove them a few seconds later.
-//! The others must stay and be readable. A legal hold keeps versions that rules name, until it ends after the last round.
+//! Each round writes new keys before its fault. Some of their versions are named by rules, which
+//! remove them a few seconds later. The others must stay and be readable. A legal hold keeps
+//! versions that rules name, until it ends after the last round.
 //!
-//! The buckets of the other clients have the same rules, which name none of their keys. If one of these is removed, the
-//! checker sees it.
+//! The buckets of the other clients have the same rules, which name none of their keys. If one of
+//! these is removed, the checker sees it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,8 +21,8 @@ use crate::stopwatch::wait_until_every;
 
 /// Length of a day for the rules.
 pub(super) const DAY: &str = "5s";
-/// Maximum time until rules have removed everything they name. An object goes in three steps, a day after one another: it gets
-/// a delete marker, its versions go, and the marker goes.
+/// Maximum time until rules have removed everything they name. An object goes in three steps, a day
+/// after one another: it gets a delete marker, its versions go, and the marker goes.
 const REMOVED_WITHIN: Duration = Duration::from_secs(120);
 const BUCKET: &str = "chaos-rules";
 
@@ -29,12 +30,13 @@ const BUCKET: &str = "chaos-rules";
 const RULES: [(&str, &str); 3] = [
     (
         "<Prefix>old/</Prefix>",
-        "<Expiration><Days>1</Days></Expiration>\
-         <NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>",
+        "<Expiration><Days>1</Days></Expiration><NoncurrentVersionExpiration>\
+         <NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>",
     ),
     (
         "<Tag><Key>temporary</Key><Value>yes</Value></Tag>",
-        "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>",
+        "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays>\
+         </NoncurrentVersionExpiration>",
     ),
     (
         "<Prefix>few/</Prefix>",
@@ -53,7 +55,8 @@ enum Kind {
 }
 use Kind::{DeleteMarker, Held, Plain, Tagged};
 
-/// The keys that each round writes. Each has its versions, the oldest first, and says which of them rules remove.
+/// The keys that each round writes. Each has its versions, the oldest first, and says which of them
+/// rules remove.
 const KEYS: [(&str, &[(Kind, bool)]); 6] = [
     ("kept/", &[(Plain, false), (DeleteMarker, false), (Plain, false), (DeleteMarker, false)]),
     ("old/", &[(Plain, true), (Plain, true)]),
@@ -90,7 +93,8 @@ impl<'a> Rules<'a> {
         };
         let rules: String = RULES.into_iter().map(rule).collect();
         let rules = format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>");
-        let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
+        let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>\
+                    </ObjectLockConfiguration>";
         runtime.block_on(async {
             gateway.create_bucket(BUCKET, None).await?;
             gateway.set_versioning(BUCKET, true).await?;
@@ -108,7 +112,8 @@ impl<'a> Rules<'a> {
         self.earlier = self.written.len();
         for (folder, versions) in KEYS {
             for (number, (kind, is_named)) in versions.iter().enumerate() {
-                let (key, body) = (format!("{folder}{round}"), format!("{folder}{round}: {number}"));
+                let (key, body) =
+                    (format!("{folder}{round}"), format!("{folder}{round}: {number}"));
                 let headers = self.runtime.block_on(self.write(&key, *kind, &body));
                 let headers = headers.with_context(|| format!("write {key}"))?;
                 let id = headers.get("x-amz-version-id").and_then(|id| id.to_str().ok());
@@ -119,12 +124,21 @@ impl<'a> Rules<'a> {
         Ok(())
     }
 
-    async fn write(&self, key: &str, kind: Kind, body: &str) -> Result<HeaderMap, s3_client::Error> {
+    async fn write(
+        &self,
+        key: &str,
+        kind: Kind,
+        body: &str,
+    ) -> Result<HeaderMap, s3_client::Error> {
         let mut headers = HeaderMap::new();
         match kind {
             Plain => {}
-            Tagged => drop(headers.insert("x-amz-tagging", HeaderValue::from_static("temporary=yes"))),
-            Held => drop(headers.insert("x-amz-object-lock-legal-hold", HeaderValue::from_static("ON"))),
+            Tagged => {
+                drop(headers.insert("x-amz-tagging", HeaderValue::from_static("temporary=yes")))
+            }
+            Held => {
+                drop(headers.insert("x-amz-object-lock-legal-hold", HeaderValue::from_static("ON")))
+            }
             DeleteMarker => return self.gateway.delete_object(BUCKET, key).await,
         }
         let payload = Payload::from(body.as_bytes().to_vec());
@@ -136,14 +150,16 @@ impl<'a> Rules<'a> {
         self.check(self.earlier)
     }
 
-    /// Waits until rules have removed all that they name, also what holds have kept until now. Nothing else may be gone.
+    /// Waits until rules have removed all that they name, also what holds have kept until now.
+    /// Nothing else may be gone.
     pub(super) fn finish(mut self) -> Result<()> {
         self.wait_removed()?;
         self.check(0)?;
         let release = "<LegalHold><Status>OFF</Status></LegalHold>";
         for version in self.written.iter_mut().filter(|version| version.kind == Held) {
             let query = [("legal-hold", ""), ("versionId", version.id.as_str())];
-            let released = self.gateway.put_document(BUCKET, &version.key, &query, release.to_owned());
+            let released =
+                self.gateway.put_document(BUCKET, &version.key, &query, release.to_owned());
             self.runtime.block_on(released).context("end a legal hold")?;
             version.is_named = true;
         }
@@ -153,20 +169,28 @@ impl<'a> Rules<'a> {
 
     fn check(&self, read_from: usize) -> Result<()> {
         let listed = self.listed()?;
-        for (number, version) in self.written.iter().enumerate().filter(|(_, version)| !version.is_named) {
+        for (number, version) in
+            self.written.iter().enumerate().filter(|(_, version)| !version.is_named)
+        {
             let Written { key, id, body, .. } = version;
-            ensure!(listed.contains(&(key.clone(), id.clone())), "no rule names {body:?}, and it is gone");
+            ensure!(
+                listed.contains(&(key.clone(), id.clone())),
+                "no rule names {body:?}, and it is gone"
+            );
             if number >= read_from && version.kind != DeleteMarker {
-                let read =
-                    async { self.gateway.get_version(BUCKET, key, id).await?.bytes(body.len() + 1).await };
-                let found = self.runtime.block_on(read).with_context(|| format!("read {body:?}"))?;
+                let read = async {
+                    self.gateway.get_version(BUCKET, key, id).await?.bytes(body.len() + 1).await
+                };
+                let found =
+                    self.runtime.block_on(read).with_context(|| format!("read {body:?}"))?;
                 ensure!(found == body.as_bytes(), "{body:?} has other bytes: {found:?}");
             }
         }
         Ok(())
     }
 
-    /// Waits until no version is left that rules name, and nothing of a key if they name all of its versions.
+    /// Waits until no version is left that rules name, and nothing of a key if they name all of its
+    /// versions.
     fn wait_removed(&self) -> Result<()> {
         let kept: BTreeSet<&str> = self
             .written
@@ -179,8 +203,9 @@ impl<'a> Rules<'a> {
             named.map(|version| (version.key.clone(), version.id.clone())).collect();
         wait_until_every(LOOK_INTERVAL, "rules to remove what they name", REMOVED_WITHIN, || {
             let listed = self.listed()?;
-            let may_stay =
-                |version: &(String, String)| !named.contains(version) && kept.contains(version.0.as_str());
+            let may_stay = |version: &(String, String)| {
+                !named.contains(version) && kept.contains(version.0.as_str())
+            };
             Ok(listed.iter().all(may_stay).then_some(()))
         })
     }

@@ -1,6 +1,8 @@
-//! The load on a bucket with versions: clients write, delete, restore, remove, read and list versions of a few keys.
+//! The load on a bucket with versions: clients write, delete, restore, remove, read and list
+//! versions of a few keys.
 //!
-//! The checker orders versions by the Raft indexes in their ids. Ids are encrypted, so the test asks OM for the key.
+//! The checker orders versions by the Raft indexes in their ids. Ids are encrypted, so the test
+//! asks OM for the key.
 //!
 //! Not here: requests that are the same in a bucket without versions (`chaos`).
 
@@ -62,8 +64,12 @@ impl Known {
             return Ask::Remove { key, version: chosen.name };
         }
         match (dice.below(100), chosen) {
-            (0..10, Some(Version { name, content: Some(_) })) => Ask::Restore { key, version: *name },
-            (10..25, Some(Version { name, .. })) => Ask::Look { key, look: Look::GetVersion(*name) },
+            (0..10, Some(Version { name, content: Some(_) })) => {
+                Ask::Restore { key, version: *name }
+            }
+            (10..25, Some(Version { name, .. })) => {
+                Ask::Look { key, look: Look::GetVersion(*name) }
+            }
             (25..40, _) => Ask::Look { key, look: Look::Get },
             (40..50, _) => Ask::Look { key, look: Look::List },
             (50..60, _) => Ask::Look { key, look: Look::ListVersions },
@@ -151,7 +157,11 @@ pub(super) fn is_marker(error: &Error) -> bool {
 }
 
 /// ListObjectsV2 of one key.
-pub(super) async fn list_key(shared: &Shared, gateway: &S3Client, key: KeyIndex) -> Result<Answer, Error> {
+pub(super) async fn list_key(
+    shared: &Shared,
+    gateway: &S3Client,
+    key: KeyIndex,
+) -> Result<Answer, Error> {
     let request = ListRequest { prefix: key_name(key), ..ListRequest::default() };
     let page = gateway.list_objects_v2(BUCKET, &request).await?;
     let as_of = number(&page.headers, WITNESS)?;
@@ -168,7 +178,11 @@ pub(super) async fn list_key(shared: &Shared, gateway: &S3Client, key: KeyIndex)
 }
 
 /// ListObjectVersions of one key.
-pub(super) async fn list(shared: &Shared, gateway: &S3Client, key: KeyIndex) -> Result<Answer, Error> {
+pub(super) async fn list(
+    shared: &Shared,
+    gateway: &S3Client,
+    key: KeyIndex,
+) -> Result<Answer, Error> {
     let prefix = key_name(key);
     let mut pages = gateway.version_pages(BUCKET, &prefix);
     // A key has far fewer versions than a page.
@@ -192,16 +206,21 @@ pub(super) async fn restore(
     key: KeyIndex,
     version: VersionName,
 ) -> Result<Answer, Error> {
-    let source =
-        VersionEntry { key: key_name(key), version_id: id(shared, version), ..VersionEntry::default() };
+    let source = VersionEntry {
+        key: key_name(key),
+        version_id: id(shared, version),
+        ..VersionEntry::default()
+    };
     match gateway.restore_version(BUCKET, &source, HeaderMap::new()).await {
         Ok(copy) => {
-            // The source may be another version with the id `null` by now, so only the answer tells the content.
+            // The source may be another version with the id `null` by now, so only the answer tells
+            // the content.
             written(shared, key, &copy.headers, content(shared, &copy.etag))
         }
         // Somebody else removed it, or replaced it by a delete marker.
         Err(error)
-            if error.is_not_found() || error.s3().is_some_and(|error| error.code == "InvalidRequest") =>
+            if error.is_not_found()
+                || error.s3().is_some_and(|error| error.code == "InvalidRequest") =>
         {
             Ok(Answer::Failed)
         }

@@ -1,4 +1,5 @@
-//! Checks dependencies: our crates depend only on those they may, each foreign crate has a reason, and none is unused.
+//! Checks dependencies: our crates depend only on those they may, each foreign crate has a reason,
+//! and none is unused.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,8 @@ use serde_json::Value;
 use super::Findings;
 use crate::workspace::Workspace;
 
-/// The crates of ours that each one may use. Daemons never use each other: they share `wire` and talk through `client`.
+/// The crates of ours that each one may use. Daemons never use each other: they share `wire` and
+/// talk through `client`.
 const ARROWS: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("platform", &[]),
@@ -59,16 +61,21 @@ const REDB_USERS: &[&str] = &["consensus", "meta", "scm", "datanode"];
 
 /// Returns all findings about dependencies.
 pub(super) fn check(workspace: &Workspace) -> Result<Findings> {
-    let list = workspace.metadata()["packages"].as_array().context("cargo metadata has no packages")?;
+    let list =
+        workspace.metadata()["packages"].as_array().context("cargo metadata has no packages")?;
     let packages: Vec<Package> = list.iter().map(package).collect::<Result<_>>()?;
     let mut findings = Findings::new();
     for package in &packages {
         findings.extend(arrows(package, &packages));
         findings.extend(unused(package)?);
     }
-    let manifest = std::fs::read_to_string(workspace.path("Cargo.toml")).context("read the root manifest")?;
+    let manifest =
+        std::fs::read_to_string(workspace.path("Cargo.toml")).context("read the root manifest")?;
     let used = packages.iter().flat_map(|package| &package.dependencies);
-    findings.extend(declarations(&manifest, &used.map(|dependency| dependency.name.as_str()).collect()));
+    findings.extend(declarations(
+        &manifest,
+        &used.map(|dependency| dependency.name.as_str()).collect(),
+    ));
     Ok(findings)
 }
 
@@ -120,8 +127,10 @@ fn arrows(package: &Package, ours: &[Package]) -> Findings {
         let is_allowed =
             allowed.contains(&arrow.1) || dependency.is_for_tests && TEST_ARROWS.contains(&arrow);
         if is_ours && !is_allowed {
-            findings
-                .push(format!("{} may not depend on {} (ARCHITECTURE.md)", package.name, dependency.name));
+            findings.push(format!(
+                "{} may not depend on {} (ARCHITECTURE.md)",
+                package.name, dependency.name
+            ));
         }
         if dependency.name == "redb" && !REDB_USERS.contains(&package.name.as_str()) {
             findings.push(format!("{} may not open redb", package.name));
@@ -136,23 +145,30 @@ fn arrows(package: &Package, ours: &[Package]) -> Findings {
 fn unused(package: &Package) -> Result<Findings> {
     let mut text = String::new();
     for file in super::sources::rust_files(&package.directory)? {
-        text.push_str(&std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?);
+        text.push_str(
+            &std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?,
+        );
     }
     let words: BTreeSet<&str> =
         text.split(|character: char| !character.is_alphanumeric() && character != '_').collect();
     let mut findings = Findings::new();
     for dependency in &package.dependencies {
         let library = LIBRARY_NAMES.iter().find(|(package, _)| *package == dependency.name);
-        let name =
-            dependency.rename.as_deref().or(library.map(|(_, library)| *library)).unwrap_or(&dependency.name);
+        let name = dependency
+            .rename
+            .as_deref()
+            .or(library.map(|(_, library)| *library))
+            .unwrap_or(&dependency.name);
         if !words.contains(name.replace('-', "_").as_str()) {
-            findings.push(format!("{} declares {} and does not use it", package.name, dependency.name));
+            findings
+                .push(format!("{} declares {} and does not use it", package.name, dependency.name));
         }
     }
     Ok(findings)
 }
 
-/// Checks that each line of `[workspace.dependencies]` gives its reason, and that some crate uses it.
+/// Checks that each line of `[workspace.dependencies]` gives its reason, and that some crate uses
+/// it.
 fn declarations(manifest: &str, used: &BTreeSet<&str>) -> Findings {
     let lines = manifest.lines().skip_while(|line| *line != "[workspace.dependencies]").skip(1);
     let mut findings = Findings::new();
@@ -165,8 +181,10 @@ fn declarations(manifest: &str, used: &BTreeSet<&str>) -> Findings {
         if !rest.contains("path = ") && !rest.contains("# ") {
             findings.push(format!("Cargo.toml: {name} gives no reason beside it"));
         }
-        let real_name =
-            rest.split_once("package = \"").and_then(|(_, rest)| rest.split('"').next()).unwrap_or(name);
+        let real_name = rest
+            .split_once("package = \"")
+            .and_then(|(_, rest)| rest.split('"').next())
+            .unwrap_or(name);
         if !used.contains(real_name) {
             findings.push(format!("Cargo.toml: no crate uses {name}"));
         }
@@ -179,8 +197,11 @@ mod tests {
     use super::*;
 
     fn package(name: &str, dependencies: &[&str]) -> Package {
-        let dependency =
-            |name: &&str| Dependency { name: (*name).to_owned(), rename: None, is_for_tests: false };
+        let dependency = |name: &&str| Dependency {
+            name: (*name).to_owned(),
+            rename: None,
+            is_for_tests: false,
+        };
         Package {
             name: name.to_owned(),
             directory: PathBuf::new(),
@@ -205,8 +226,8 @@ mod tests {
 
     #[test]
     fn a_dependency_needs_a_reason_and_a_user() {
-        let manifest = "[workspace.dependencies]\n# Ours.\nwire = { path = \"wire\" }\nhex = \"0.4\"\n\
-            toml = \"1\" # files\n\n[workspace.lints]\nx = 1\n";
+        let manifest = "[workspace.dependencies]\n# Ours.\nwire = { path = \"wire\" }\nhex = \
+                        \"0.4\"\ntoml = \"1\" # files\n\n[workspace.lints]\nx = 1\n";
         let used = BTreeSet::from(["wire", "hex"]);
         assert_eq!(
             declarations(manifest, &used),

@@ -1,7 +1,9 @@
-//! Rules about imports within a crate: folders stand in one order, and circles of files may only shrink.
+//! Rules about imports within a crate: folders stand in one order, and circles of files may only
+//! shrink.
 //!
-//! Whoever reads a file must read what it imports. In a circle that is everything. So modules that lie side by side must not
-//! import one another in a circle if one of them is a folder, and the largest circle of files of all crates is counted.
+//! Whoever reads a file must read what it imports. In a circle that is everything. So modules that
+//! lie side by side must not import one another in a circle if one of them is a folder, and the
+//! largest circle of files of all crates is counted.
 //!
 //! Not here: imports between crates (see `dependencies`).
 
@@ -15,8 +17,8 @@ use super::lexer::code_only;
 use super::sources::{read, rust_files};
 use crate::workspace::Workspace;
 
-/// Crates whose folders still import one another, with the number of modules that take part. A number may only shrink; a
-/// crate that is not listed has no such circle.
+/// Crates whose folders still import one another, with the number of modules that take part. A
+/// number may only shrink; a crate that is not listed has no such circle.
 const TANGLED: &[(&str, usize)] = &[("consensus", 14), ("meta", 5), ("sim", 6), ("wire", 3)];
 /// The number of files in the largest circle of the workspace. It may only shrink.
 const LARGEST_CIRCLE: usize = 9;
@@ -30,10 +32,12 @@ type Imports<T> = BTreeMap<T, BTreeSet<T>>;
 pub(super) fn check(workspace: &Workspace) -> Result<(Findings, String)> {
     let mut findings = Findings::new();
     let mut largest = (String::new(), Vec::new());
-    let packages = workspace.metadata()["packages"].as_array().context("cargo metadata has no packages")?;
+    let packages =
+        workspace.metadata()["packages"].as_array().context("cargo metadata has no packages")?;
     for package in packages.iter().filter(|package| package["source"].is_null()) {
         let name = package["name"].as_str().context("a package has no name")?;
-        let manifest = Path::new(package["manifest_path"].as_str().context("a package has no manifest")?);
+        let manifest =
+            Path::new(package["manifest_path"].as_str().context("a package has no manifest")?);
         let source = manifest.parent().context("a manifest has no directory")?.join("src");
         let imports = imports(&read_modules(&source)?);
         findings.extend(judge(name, &tangled(&imports)));
@@ -51,8 +55,12 @@ pub(super) fn check(workspace: &Workspace) -> Result<(Findings, String)> {
         files.join(", ")
     );
     match files.len() {
-        count if count > LARGEST_CIRCLE => findings.push(format!("{shown}; there were {LARGEST_CIRCLE}")),
-        count if count < LARGEST_CIRCLE => findings.push(format!("{shown}: lower LARGEST_CIRCLE to it")),
+        count if count > LARGEST_CIRCLE => {
+            findings.push(format!("{shown}; there were {LARGEST_CIRCLE}"))
+        }
+        count if count < LARGEST_CIRCLE => {
+            findings.push(format!("{shown}: lower LARGEST_CIRCLE to it"))
+        }
         _ => {}
     }
     Ok((findings, shown))
@@ -68,7 +76,9 @@ fn judge(name: &str, found: &[Vec<String>]) -> Option<String> {
             "{name}: these import one another in a circle, so that none can be read alone: {}",
             circles.join("; ")
         )),
-        _ if count < known => Some(format!("{name}: lower its number in tidy's TANGLED to {count}")),
+        _ if count < known => {
+            Some(format!("{name}: lower its number in tidy's TANGLED to {count}"))
+        }
         _ => None,
     }
 }
@@ -77,8 +87,10 @@ fn judge(name: &str, found: &[Vec<String>]) -> Option<String> {
 fn read_modules(source: &Path) -> Result<BTreeMap<Module, String>> {
     let mut modules = BTreeMap::new();
     for file in rust_files(source)? {
-        let relative = file.strip_prefix(source).context("a file lies outside its crate")?.with_extension("");
-        let mut module: Module = relative.iter().map(|piece| piece.to_string_lossy().into_owned()).collect();
+        let relative =
+            file.strip_prefix(source).context("a file lies outside its crate")?.with_extension("");
+        let mut module: Module =
+            relative.iter().map(|piece| piece.to_string_lossy().into_owned()).collect();
         if module.last().is_some_and(|last| ["mod", "lib", "main"].contains(&last.as_str())) {
             module.pop();
         }
@@ -87,7 +99,8 @@ fn read_modules(source: &Path) -> Result<BTreeMap<Module, String>> {
     let mut tests: Vec<Module> = Vec::new();
     for (module, code) in &mut modules {
         for after in code.split("#[cfg(test)]").skip(1) {
-            let declared = after.trim_start().trim_start_matches("pub(crate) ").strip_prefix("mod ");
+            let declared =
+                after.trim_start().trim_start_matches("pub(crate) ").strip_prefix("mod ");
             let name = declared.and_then(|rest| rest.split_once(';')).map(|(name, _)| name.trim());
             if let Some(name) = name.filter(|name| name.chars().all(is_word)) {
                 tests.push([module.as_slice(), &[name.to_owned()]].concat());
@@ -115,7 +128,9 @@ fn imports(modules: &BTreeMap<Module, String>) -> Imports<Module> {
     let mut imports = Imports::new();
     for (module, code) in modules {
         let found = imports.entry(module.clone()).or_insert_with(BTreeSet::new);
-        for (prefix, base) in [("crate::", &[][..]), ("super::", &module[..module.len().saturating_sub(1)])] {
+        for (prefix, base) in
+            [("crate::", &[][..]), ("super::", &module[..module.len().saturating_sub(1)])]
+        {
             for (at, _) in code.match_indices(prefix) {
                 if code[..at].ends_with(|before| is_word(before) || before == ':') {
                     continue;
@@ -123,7 +138,8 @@ fn imports(modules: &BTreeMap<Module, String>) -> Imports<Module> {
                 let mut paths = Vec::new();
                 read_tree(&code[at + prefix.len()..], base, &mut paths);
                 for mut path in paths {
-                    // The deepest module on the way to what is imported; what the root re-exports is nobody's.
+                    // The deepest module on the way to what is imported; what the root re-exports
+                    // is nobody's.
                     while !path.is_empty() && !modules.contains_key(&path) {
                         path.pop();
                     }
@@ -142,7 +158,9 @@ fn read_tree<'a>(text: &'a str, base: &[String], paths: &mut Vec<Module>) -> &'a
     let text = text.trim_start();
     if let Some(mut rest) = text.strip_prefix('{') {
         loop {
-            rest = rest.trim_start_matches(|character: char| character.is_whitespace() || character == ',');
+            rest = rest.trim_start_matches(|character: char| {
+                character.is_whitespace() || character == ','
+            });
             if rest.is_empty() || rest.starts_with('}') {
                 return rest.get(1..).unwrap_or("");
             }
@@ -167,7 +185,8 @@ fn tangled(imports: &Imports<Module>) -> Vec<Vec<String>> {
         imports.keys().flat_map(|module| (0..module.len()).map(|depth| &module[..depth])).collect();
     let mut found = Vec::new();
     for level in levels {
-        let below = |module: &Module| module.strip_prefix(level).and_then(<[String]>::first).cloned();
+        let below =
+            |module: &Module| module.strip_prefix(level).and_then(<[String]>::first).cloned();
         let mut siblings: Imports<String> = Imports::new();
         let mut sizes: BTreeMap<String, usize> = BTreeMap::new();
         for (module, imported) in imports {
@@ -198,7 +217,8 @@ fn circles<T: Ord + Clone>(imports: &Imports<T>) -> Vec<Vec<T>> {
         }
         seen
     };
-    let reach: BTreeMap<&T, BTreeSet<T>> = imports.keys().map(|module| (module, reached(module))).collect();
+    let reach: BTreeMap<&T, BTreeSet<T>> =
+        imports.keys().map(|module| (module, reached(module))).collect();
     let mut placed = BTreeSet::new();
     let mut found = Vec::new();
     for (module, reaches) in &reach {
@@ -218,8 +238,9 @@ mod tests {
     use super::*;
 
     fn crate_of(files: &[(&str, &str)]) -> Imports<Module> {
-        let module =
-            |path: &str| path.split('/').filter(|piece| !piece.is_empty()).map(str::to_owned).collect();
+        let module = |path: &str| {
+            path.split('/').filter(|piece| !piece.is_empty()).map(str::to_owned).collect()
+        };
         imports(&files.iter().map(|(path, code)| (module(path), (*code).to_owned())).collect())
     }
 
@@ -236,12 +257,18 @@ mod tests {
         let mut wrong = right;
         wrong[4].1 = "use crate::{config, object::get::get_object};";
         assert_eq!(tangled(&crate_of(&wrong)), [["object", "protocol"]]);
-        assert!(judge("gateway", &tangled(&crate_of(&wrong))).unwrap().contains("object, protocol"));
+        assert!(
+            judge("gateway", &tangled(&crate_of(&wrong))).unwrap().contains("object, protocol")
+        );
     }
 
     #[test]
     fn circles_of_files_alone_are_counted_and_allowed() {
-        let files = [("a", "use crate::b::B;"), ("b", "fn f() { crate::c::g() }"), ("c", "use super::a::A;")];
+        let files = [
+            ("a", "use crate::b::B;"),
+            ("b", "fn f() { crate::c::g() }"),
+            ("c", "use super::a::A;"),
+        ];
         let imports = crate_of(&files);
         assert_eq!(circles(&imports)[0].len(), 3);
         assert!(tangled(&imports).is_empty());

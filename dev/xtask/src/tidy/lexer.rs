@@ -1,6 +1,8 @@
-//! Separates code from comments and strings, so that a rule about code does not find text that only mentions it.
+//! Separates code from comments and strings, so that a rule about code does not find text that only
+//! mentions it.
 
-/// Returns the text with comments, strings and character literals replaced by blanks. Line breaks stay.
+/// Returns the text with comments, strings and character literals replaced by blanks. Line breaks
+/// stay.
 pub(super) fn code_only(text: &str) -> String {
     let characters: Vec<char> = text.chars().collect();
     let mut out = String::with_capacity(text.len());
@@ -9,7 +11,9 @@ pub(super) fn code_only(text: &str) -> String {
         let end = skipped_end(&characters, at);
         if end > at {
             out.extend(
-                characters[at..end].iter().map(|character| if *character == '\n' { '\n' } else { ' ' }),
+                characters[at..end]
+                    .iter()
+                    .map(|character| if *character == '\n' { '\n' } else { ' ' }),
             );
             at = end;
         } else {
@@ -20,11 +24,14 @@ pub(super) fn code_only(text: &str) -> String {
     out
 }
 
-/// Returns the end of the comment or literal that starts at `at`, or `at` itself if none starts there.
+/// Returns the end of the comment or literal that starts at `at`, or `at` itself if none starts
+/// there.
 fn skipped_end(text: &[char], at: usize) -> usize {
     let next = text.get(at + 1).copied();
     match text[at] {
-        '/' if next == Some('/') => position(text, at, |rest| rest[0] == '\n').unwrap_or(text.len()),
+        '/' if next == Some('/') => {
+            position(text, at, |rest| rest[0] == '\n').unwrap_or(text.len())
+        }
         '/' if next == Some('*') => block_comment_end(text, at),
         '"' => string_end(text, at),
         'r' if !continues_a_word(text, at) => raw_string_end(text, at).unwrap_or(at),
@@ -78,7 +85,9 @@ fn raw_string_end(text: &[char], start: usize) -> Option<usize> {
         return None;
     }
     let closes = |rest: &[char]| {
-        rest[0] == '"' && rest.len() > hashes && rest[1..=hashes].iter().all(|character| *character == '#')
+        rest[0] == '"'
+            && rest.len() > hashes
+            && rest[1..=hashes].iter().all(|character| *character == '#')
     };
     Some(position(text, quote + 1, closes).map_or(text.len(), |end| end + 1 + hashes))
 }

@@ -1,4 +1,5 @@
-//! Checks Rust files: each starts with a `//!` comment, belongs to a module tree, and holds no unfinished code.
+//! Checks Rust files: each starts with a `//!` comment, belongs to a module tree, and holds no
+//! unfinished code.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -26,19 +27,24 @@ const UNSAFE_FILE: &str = "lib/platform/src/memory.rs";
 /// Returns all findings about the Rust files of the workspace.
 pub(super) fn check(workspace: &Workspace) -> Result<Findings> {
     let mut findings = Findings::new();
-    let packages = workspace.metadata()["packages"].as_array().context("cargo metadata has no packages")?;
+    let packages =
+        workspace.metadata()["packages"].as_array().context("cargo metadata has no packages")?;
     for package in packages.iter().filter(|package| package["source"].is_null()) {
-        let manifest = PathBuf::from(package["manifest_path"].as_str().context("a package has no manifest")?);
+        let manifest =
+            PathBuf::from(package["manifest_path"].as_str().context("a package has no manifest")?);
         let directory = manifest.parent().context("a manifest has no directory")?;
         let mut reachable = BTreeSet::new();
         for target in package["targets"].as_array().context("a package has no targets")? {
-            let root = PathBuf::from(target["src_path"].as_str().context("a target has no source")?);
+            let root =
+                PathBuf::from(target["src_path"].as_str().context("a target has no source")?);
             follow_modules(&root, true, &mut reachable)?;
         }
         for file in rust_files(directory)? {
             let shown = file.strip_prefix(workspace.root()).unwrap_or(&file).display().to_string();
             if !reachable.contains(&file) {
-                findings.push(format!("{shown} is in no module tree: declare it with `mod` or remove it"));
+                findings.push(format!(
+                    "{shown} is in no module tree: declare it with `mod` or remove it"
+                ));
             }
             findings.extend(check_text(&shown, &read(&file)?));
         }
@@ -53,7 +59,8 @@ fn check_text(shown: &str, text: &str) -> Findings {
     }
     for (number, line) in code_only(text).lines().enumerate() {
         if line.contains("unsafe_code") && shown != UNSAFE_FILE {
-            findings.push(format!("{shown}:{}: only {UNSAFE_FILE} may hold unsafe code", number + 1));
+            findings
+                .push(format!("{shown}:{}: only {UNSAFE_FILE} may hold unsafe code", number + 1));
         }
         for (word, instead) in BANNED {
             if line.contains(word) {
@@ -64,8 +71,13 @@ fn check_text(shown: &str, text: &str) -> Findings {
     findings
 }
 
-/// Collects `file` and the files of the modules it declares. lib.rs, main.rs, mod.rs and tests' roots own a directory.
-fn follow_modules(file: &Path, owns_directory: bool, reachable: &mut BTreeSet<PathBuf>) -> Result<()> {
+/// Collects `file` and the files of the modules it declares. lib.rs, main.rs, mod.rs and tests'
+/// roots own a directory.
+fn follow_modules(
+    file: &Path,
+    owns_directory: bool,
+    reachable: &mut BTreeSet<PathBuf>,
+) -> Result<()> {
     if !reachable.insert(file.to_owned()) {
         return Ok(());
     }
@@ -90,8 +102,10 @@ fn declared_modules(code: &str) -> Vec<String> {
     let names = code.lines().filter_map(|line| {
         let (before, after) = line.split_once("mod ")?;
         let before = before.trim();
-        let declares =
-            before.is_empty() || before.ends_with("pub") || before.ends_with(')') || before.ends_with(']');
+        let declares = before.is_empty()
+            || before.ends_with("pub")
+            || before.ends_with(')')
+            || before.ends_with(']');
         let name = after.trim().strip_suffix(';')?.trim();
         (declares && name.chars().all(|character| character.is_alphanumeric() || character == '_'))
             .then(|| name.to_owned())
@@ -104,8 +118,8 @@ pub(super) fn rust_files(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     let mut pending = vec![directory.to_owned()];
     while let Some(directory) = pending.pop() {
-        let entries =
-            std::fs::read_dir(&directory).with_context(|| format!("list {}", directory.display()))?;
+        let entries = std::fs::read_dir(&directory)
+            .with_context(|| format!("list {}", directory.display()))?;
         for entry in entries {
             let path = entry?.path();
             if path.is_dir() && !path.join("Cargo.toml").exists() && !path.ends_with("target") {
@@ -143,8 +157,8 @@ mod tests {
 
     #[test]
     fn modules_are_followed() {
-        let code =
-            "mod a;\npub mod b;\npub(crate) mod c;\n#[cfg(test)] mod d;\nmod inline {\n}\nuse x::mod_y;\n";
+        let code = "mod a;\npub mod b;\npub(crate) mod c;\n#[cfg(test)] mod d;\nmod inline {\n}\n\
+                    use x::mod_y;\n";
         assert_eq!(declared_modules(code), ["a", "b", "c", "d"]);
     }
 }

@@ -1,7 +1,7 @@
 //! A bucket's CORS rules, and what they say to browsers.
 //!
-//! Every answer to a page of another origin carries the headers of the rule that allows it, errors too, since the browser
-//! otherwise hides them from the page.
+//! Every answer to a page of another origin carries the headers of the rule that allows it, errors
+//! too, since the browser otherwise hides them from the page.
 //!
 //! Not here: how rules are matched (`protocol::cors`).
 
@@ -55,8 +55,8 @@ fn question(headers: &HeaderMap, method: &Method) -> Option<Question> {
     })
 }
 
-/// Answers a browser that asks whether a page from another origin may send a request. Such a question has no
-/// signature.
+/// Answers a browser that asks whether a page from another origin may send a request. Such a
+/// question has no signature.
 pub(crate) async fn preflight(context: &Arc<RequestContext>, _: Source) -> Outcome {
     let Some(question) = question(context.headers(), &Method::OPTIONS) else {
         let message = "Insufficient information. Origin request header needed.";
@@ -64,8 +64,11 @@ pub(crate) async fn preflight(context: &Arc<RequestContext>, _: Source) -> Outco
     };
     let refuse = |message: &str| {
         let resource = if context.target.key.is_some() { "OBJECT" } else { "BUCKET" };
-        let refusal =
-            S3Error::new("AccessForbidden", StatusCode::FORBIDDEN, format!("CORSResponse: {message}"));
+        let refusal = S3Error::new(
+            "AccessForbidden",
+            StatusCode::FORBIDDEN,
+            format!("CORSResponse: {message}"),
+        );
         Err(refusal
             .with("Method", crate::protocol::error::clip(&question.method))
             .with("ResourceType", resource))
@@ -78,14 +81,19 @@ pub(crate) async fn preflight(context: &Arc<RequestContext>, _: Source) -> Outco
         return refuse("CORS is not enabled for this bucket.");
     }
     if !context.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD) {
-        return Err(S3Error::bad_request("BadRequest", "Invalid Access-Control-Request-Method: null"));
+        return Err(S3Error::bad_request(
+            "BadRequest",
+            "Invalid Access-Control-Request-Method: null",
+        ));
     }
     let mut answer = response::empty(StatusCode::OK);
     if question.answer(&rules, answer.headers_mut()) {
         return Ok(answer);
     }
     refuse(
-        "This CORS request is not allowed. This is usually because the evalution of Origin, request method / Access-Control-Request-Method or Access-Control-Request-Headers are not whitelisted by the resource's CORS spec.",
+        "This CORS request is not allowed. This is usually because the evalution of Origin, \
+         request method / Access-Control-Request-Method or Access-Control-Request-Headers are \
+         not whitelisted by the resource's CORS spec.",
     )
 }
 
@@ -104,7 +112,8 @@ impl CrossOrigin {
         }
         let question = question(&parts.headers, &parts.method)?;
         let of_website = bucket_of_host(&parts.headers, &gateway.config.website_domains);
-        let bucket = of_website.or_else(|| Target::of(parts, &gateway.config.domains).ok()?.bucket)?;
+        let bucket =
+            of_website.or_else(|| Target::of(parts, &gateway.config.domains).ok()?.bucket)?;
         Some(Self { gateway: gateway.clone(), bucket: BucketName::new(&bucket).ok()?, question })
     }
 

@@ -1,5 +1,5 @@
-//! GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle. The first version of the API
-//! uses the same requests.
+//! GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle. The
+//! first version of the API uses the same requests.
 //!
 //! Not here: the rules as XML (`protocol::lifecycle`), what they do (OM's lifecycle worker).
 
@@ -19,9 +19,11 @@ use crate::protocol::lifecycle::{self, ELEMENTS_MAX};
 use crate::protocol::response::{self, Outcome, Response, set};
 use crate::protocol::xml::{self, XML_BYTES_MAX, XmlWriter};
 
-const MISSING: (&str, &str) = ("NoSuchLifecycleConfiguration", "The lifecycle configuration does not exist");
+const MISSING: (&str, &str) =
+    ("NoSuchLifecycleConfiguration", "The lifecycle configuration does not exist");
 /// The smallest size of objects that a transition moves, unless its rule has a filter for sizes.
-const MINIMUM_SIZE: HeaderName = HeaderName::from_static("x-amz-transition-default-minimum-object-size");
+const MINIMUM_SIZE: HeaderName =
+    HeaderName::from_static("x-amz-transition-default-minimum-object-size");
 const ALL_128K: &str = "all_storage_classes_128K";
 const VARIES: &str = "varies_by_storage_class";
 
@@ -33,8 +35,9 @@ fn tell_minimum(lifecycle: &Lifecycle, answer: &mut Response) {
 /// GetBucketLifecycleConfiguration.
 pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
     let document = config::load(context, &LIFECYCLE, MISSING).await?;
-    let lifecycle = Lifecycle::decode(&document)
-        .ok_or_else(|| S3Error::internal("The rules were stored by a newer version of this server."))?;
+    let lifecycle = Lifecycle::decode(&document).ok_or_else(|| {
+        S3Error::internal("The rules were stored by a newer version of this server.")
+    })?;
     let mut xml = XmlWriter::new();
     lifecycle::write(&lifecycle, &mut xml);
     let mut answer = response::xml(xml);

@@ -74,13 +74,16 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
 }
 
 /// Returns where the access log of a bucket is written now, or None if it has none.
-pub(crate) async fn present(gateway: &Gateway, source: &BucketInfo) -> Result<Option<Logging>, CallError> {
+pub(crate) async fn present(
+    gateway: &Gateway,
+    source: &BucketInfo,
+) -> Result<Option<Logging>, CallError> {
     let document = LOGGING.present(gateway, &source.name).await?;
     Ok(document.and_then(|document| logging::read(&document).ok().flatten()))
 }
 
-/// Finds the bucket that gets a log, and makes the request that writes the log there. Refuses a bucket that AWS would not
-/// write to, with status 403 if that lacks the permission.
+/// Finds the bucket that gets a log, and makes the request that writes the log there. Refuses a
+/// bucket that AWS would not write to, with status 403 if that lacks the permission.
 pub(crate) async fn open_target(
     gateway: &Arc<Gateway>,
     source: &BucketInfo,
@@ -93,7 +96,8 @@ pub(crate) async fn open_target(
         found => found?,
     };
     if info.owner.id != source.owner.id {
-        let message = "The owner for the bucket to be logged and the target bucket must be the same.";
+        let message =
+            "The owner for the bucket to be logged and the target bucket must be the same.";
         return Err(unfit(name, message));
     }
     let request = RequestContext::delivery(gateway, source, &logging.target, key);
@@ -103,14 +107,18 @@ pub(crate) async fn open_target(
     };
     let (target, encryption) = request.with_bucket(read).await?;
     if target.info.settings.lock.is_some_and(|lock| lock.default_retention.is_some()) {
-        return Err(unfit(name, "The target bucket for logging must not have a default retention period"));
+        return Err(unfit(
+            name,
+            "The target bucket for logging must not have a default retention period",
+        ));
     }
     let encryption = encryption.and_then(|document| {
         let root = xml::read(&document, "ServerSideEncryptionConfiguration", ELEMENTS_MAX).ok()?;
         Wish::of_document(&root).ok()
     });
     if let Some(Wish::Named { .. }) = encryption {
-        let message = "The target bucket for logging must not have a default encryption with aws:kms";
+        let message =
+            "The target bucket for logging must not have a default encryption with aws:kms";
         return Err(unfit(name, message));
     }
     Ok((request, target))

@@ -1,13 +1,13 @@
-//! A bucket's configuration: everything that clients read and write with sub-resources such as `?cors` or
-//! `?policy`.
+//! A bucket's configuration: everything that clients read and write with sub-resources such as
+//! `?cors` or `?policy`.
 //!
-//! Each kind of configuration has its own file and rows in the route table. OM stores its document without
-//! reading it (docs/design/0012). Most documents are XML that clients write and get back. Those are a
-//! [`Kind`]. The others use [`load`] and [`store`].
+//! Each kind of configuration has its own file and rows in the route table. OM stores its document
+//! without reading it (docs/design/0012). Most documents are XML that clients write and get back.
+//! Those are a [`Kind`]. The others use [`load`] and [`store`].
 //!
-//! Kinds that are not implemented only have rows. Writing them answers 501. Reading them answers what AWS
-//! does for a bucket where they were never set. Infrastructure tools read all kinds on every refresh, and
-//! expect exactly these codes.
+//! Kinds that are not implemented only have rows. Writing them answers 501. Reading them answers
+//! what AWS does for a bucket where they were never set. Infrastructure tools read all kinds on
+//! every refresh, and expect exactly these codes.
 
 pub(crate) mod cors;
 pub(crate) mod encryption;
@@ -41,8 +41,8 @@ use crate::protocol::xml::{self, ELEMENTS_MAX, Element, XML_BYTES_MAX, XmlWriter
 
 /// A kept document has fewer elements than this, since its body had at most `ELEMENTS_MAX`.
 const DOCUMENT_ELEMENTS_MAX: usize = ELEMENTS_MAX + 1;
-/// Maximum size of a new document in bytes. CORS rules and websites are read for each request of a visitor, so their size
-/// bounds what that request costs.
+/// Maximum size of a new document in bytes. CORS rules and websites are read for each request of a
+/// visitor, so their size bounds what that request costs.
 const DOCUMENT_BYTES_MAX: usize = 128 << 10;
 
 /// A kind of configuration that can be set.
@@ -53,15 +53,16 @@ pub(crate) struct Kind {
     pub(crate) missing: (&'static str, &'static str),
     /// The root element of its document.
     pub(crate) root: &'static str,
-    /// Checks a document from a client, and writes the form that is stored and later returned. Returns false if it sets
-    /// nothing, so that the stored one is deleted.
+    /// Checks a document from a client, and writes the form that is stored and later returned.
+    /// Returns false if it sets nothing, so that the stored one is deleted.
     pub(crate) write: fn(&Element, &mut XmlWriter) -> Result<bool, S3Error>,
     /// The status of the answer to a successful write.
     pub(crate) written: StatusCode,
 }
 
 impl Kind {
-    /// Checks a document from a client. Returns the form that is stored, or None if it sets nothing.
+    /// Checks a document from a client. Returns the form that is stored, or None if it sets
+    /// nothing.
     pub(crate) fn document(&self, given: &Element) -> Result<Option<ByteBuf>, S3Error> {
         let mut document = XmlWriter::of(self.root);
         let sets_any = (self.write)(given, &mut document)?;
@@ -69,13 +70,15 @@ impl Kind {
 
         let document = document.finish();
         if document.len() > DOCUMENT_BYTES_MAX {
-            let refusal = S3Error::bad_request("MaxMessageLengthExceeded", "Your request was too big.");
+            let refusal =
+                S3Error::bad_request("MaxMessageLengthExceeded", "Your request was too big.");
             return Err(refusal.with("MaxMessageLengthBytes", DOCUMENT_BYTES_MAX.to_string()));
         }
         Ok(sets_any.then(|| ByteBuf::from(document.to_vec())))
     }
 
-    /// Returns the document of a bucket as it is now, whoever asks. For kinds that gateways decide by.
+    /// Returns the document of a bucket as it is now, whoever asks. For kinds that gateways decide
+    /// by.
     pub(crate) async fn present(
         &self,
         gateway: &Gateway,
@@ -91,11 +94,13 @@ impl Kind {
             document => document?,
         };
         // The document was checked when it was written.
-        Ok(document.and_then(|document| xml::read(&document, self.root, DOCUMENT_ELEMENTS_MAX).ok()))
+        Ok(document
+            .and_then(|document| xml::read(&document, self.root, DOCUMENT_ELEMENTS_MAX).ok()))
     }
 }
 
-/// Returns a document as the client wrote it. Fails with the code and message in `missing` if it is not set.
+/// Returns a document as the client wrote it. Fails with the code and message in `missing` if it is
+/// not set.
 pub(crate) async fn load(
     context: &Arc<RequestContext>,
     name: &ConfigKind,
@@ -113,8 +118,8 @@ pub(crate) async fn load(
     document.map(|document| document.into_vec().into()).ok_or_else(|| not_set(&bucket, missing))
 }
 
-/// Stores the document that `decide` returns, or deletes the stored one if that is None. `decide` sees the
-/// bucket as it is when the change takes effect.
+/// Stores the document that `decide` returns, or deletes the stored one if that is None. `decide`
+/// sees the bucket as it is when the change takes effect.
 pub(crate) async fn store(
     context: &Arc<RequestContext>,
     name: &'static ConfigKind,
@@ -167,7 +172,11 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: Source, kind: &Kind) -
 }
 
 /// Checks and stores a document of this kind.
-pub(crate) async fn put(context: &Arc<RequestContext>, body: Source, kind: &'static Kind) -> Outcome {
+pub(crate) async fn put(
+    context: &Arc<RequestContext>,
+    body: Source,
+    kind: &'static Kind,
+) -> Outcome {
     context.bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let document = kind.document(&xml::read(&body, kind.root, ELEMENTS_MAX)?)?;
@@ -176,7 +185,11 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source, kind: &'sta
 }
 
 /// Deletes the document of this kind. Succeeds also if there is none.
-pub(crate) async fn delete(context: &Arc<RequestContext>, _: Source, kind: &'static Kind) -> Outcome {
+pub(crate) async fn delete(
+    context: &Arc<RequestContext>,
+    _: Source,
+    kind: &'static Kind,
+) -> Outcome {
     store(context, &kind.name, |_| Ok(None)).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
@@ -192,7 +205,12 @@ pub(crate) async fn missing(
 }
 
 /// Answers 200 with the default document of a kind that cannot be set yet.
-pub(crate) async fn default(context: &Arc<RequestContext>, _: Source, root: &str, content: &str) -> Outcome {
+pub(crate) async fn default(
+    context: &Arc<RequestContext>,
+    _: Source,
+    root: &str,
+    content: &str,
+) -> Outcome {
     context.fresh_bucket().await?;
     let mut xml = XmlWriter::of(root);
     xml.raw(content);

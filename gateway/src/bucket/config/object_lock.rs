@@ -33,13 +33,15 @@ pub(crate) async fn get(context: &Arc<RequestContext>, _: Source) -> Outcome {
 pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome {
     context.bucket().await?;
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
-    let lock = lock::read_configuration(&xml::read(&body, "ObjectLockConfiguration", ELEMENTS_MAX)?)?;
+    let lock =
+        lock::read_configuration(&xml::read(&body, "ObjectLockConfiguration", ELEMENTS_MAX)?)?;
     let work = context.clone();
     detached(async move {
         let command = |bucket: Bucket| {
             let work = &work;
             async move {
-                let make = |context| SetObjectLock { context, bucket: bucket.reference.clone(), lock };
+                let make =
+                    |context| SetObjectLock { context, bucket: bucket.reference.clone(), lock };
                 work.gateway.session.command(make).await
             }
         };

@@ -1,7 +1,8 @@
-//! GetBucketOwnershipControls, PutBucketOwnershipControls, DeleteBucketOwnershipControls: who owns new
-//! objects, and whether ACLs count.
+//! GetBucketOwnershipControls, PutBucketOwnershipControls, DeleteBucketOwnershipControls: who owns
+//! new objects, and whether ACLs count.
 //!
-//! Not here: what they mean for a request (auth), the header by which a new bucket gets them (`bucket::basics`).
+//! Not here: what they mean for a request (auth), the header by which a new bucket gets them
+//! (`bucket::basics`).
 
 use std::sync::Arc;
 
@@ -47,8 +48,11 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
     let body = read_whole(context, body, XML_BYTES_MAX).await?;
     let ownership = read(&xml::read(&body, ROOT, ELEMENTS_MAX)?)?;
     let decide = move |bucket: &Bucket| {
-        let is_shared =
-            bucket.rules.acl.as_ref().is_some_and(|acl| !acl::is_only_for(acl, &bucket.info.owner.id));
+        let is_shared = bucket
+            .rules
+            .acl
+            .as_ref()
+            .is_some_and(|acl| !acl::is_only_for(acl, &bucket.info.owner.id));
         if ownership == Ownership::BucketOwnerEnforced && is_shared {
             return Err(acl::not_with_ownership());
         }
@@ -58,8 +62,8 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
     Ok(response::empty(StatusCode::OK))
 }
 
-/// DeleteBucketOwnershipControls. The document remains and says that there are none, because a bucket without
-/// one has those of a new bucket.
+/// DeleteBucketOwnershipControls. The document remains and says that there are none, because a
+/// bucket without one has those of a new bucket.
 pub(crate) async fn delete(context: &Arc<RequestContext>, _: Source) -> Outcome {
     config::store(context, &OWNERSHIP, |_| Ok(Some(document(None)))).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
@@ -67,8 +71,15 @@ pub(crate) async fn delete(context: &Arc<RequestContext>, _: Source) -> Outcome 
 
 fn read(root: &Element) -> Result<Ownership, S3Error> {
     let [rule] = root.children.as_slice() else { return Err(root.needs("one Rule")) };
-    let name = rule.child_text("ObjectOwnership").filter(|_| rule.name == "Rule" && rule.children.len() == 1);
-    name.and_then(|name| acl::parse_ownership(name.trim())).ok_or_else(|| S3Error::malformed_xml("Rule must contain one ObjectOwnership: BucketOwnerEnforced, BucketOwnerPreferred or ObjectWriter"))
+    let name = rule
+        .child_text("ObjectOwnership")
+        .filter(|_| rule.name == "Rule" && rule.children.len() == 1);
+    name.and_then(|name| acl::parse_ownership(name.trim())).ok_or_else(|| {
+        S3Error::malformed_xml(
+            "Rule must contain one ObjectOwnership: BucketOwnerEnforced, BucketOwnerPreferred or \
+             ObjectWriter",
+        )
+    })
 }
 
 #[cfg(test)]
@@ -79,12 +90,15 @@ mod tests {
     fn controls_have_one_rule() {
         let of = |inner: &str| {
             let body = format!("<{ROOT}>{inner}</{ROOT}>");
-            read(&xml::read(body.as_bytes(), ROOT, ELEMENTS_MAX).unwrap()).map_err(|error| error.code)
+            read(&xml::read(body.as_bytes(), ROOT, ELEMENTS_MAX).unwrap())
+                .map_err(|error| error.code)
         };
         let rule = |name: &str| format!("<Rule><ObjectOwnership>{name}</ObjectOwnership></Rule>");
-        for ownership in
-            [Ownership::BucketOwnerEnforced, Ownership::BucketOwnerPreferred, Ownership::ObjectWriter]
-        {
+        for ownership in [
+            Ownership::BucketOwnerEnforced,
+            Ownership::BucketOwnerPreferred,
+            Ownership::ObjectWriter,
+        ] {
             assert_eq!(of(&rule(acl::ownership_name(ownership))), Ok(ownership));
         }
         for bad in ["", "<Rule/>", &rule(""), &rule("Nobody"), &rule("ObjectWriter").repeat(2)] {

@@ -20,8 +20,8 @@ use crate::protocol::response::{self, Outcome, Response};
 use crate::protocol::xml::XmlWriter;
 
 const MISSING: (&str, &str) = ("NoSuchBucketPolicy", "The bucket policy does not exist");
-/// Maximum size of a body in bytes. The largest policy has 20 KiB. With this limit, a policy that is a little
-/// larger gets AWS's answer.
+/// Maximum size of a body in bytes. The largest policy has 20 KiB. With this limit, a policy that
+/// is a little larger gets AWS's answer.
 const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// Answers with the policy as the client wrote it.
@@ -39,8 +39,8 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
     // Thousands of actions with wildcards take milliseconds.
     let (text, name) = (body.to_vec(), info.source_name().clone());
     let parsed = platform::task::spawn_bulk(move || Policy::parse(&text, name.as_str())).await;
-    let parsed =
-        parsed.map_err(|_| S3Error::internal("The policy could not be checked. Please try again."))?;
+    let parsed = parsed
+        .map_err(|_| S3Error::internal("The policy could not be checked. Please try again."))?;
     let policy = parsed.map_err(|error| {
         let mut refusal = S3Error::from(error);
         if let Some(source) = &info.source {

@@ -48,8 +48,8 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
     Ok(response::empty(StatusCode::OK))
 }
 
-/// DeletePublicAccessBlock. The document remains and says that nothing is blocked, because a bucket without
-/// one has the block of a new bucket.
+/// DeletePublicAccessBlock. The document remains and says that nothing is blocked, because a bucket
+/// without one has the block of a new bucket.
 pub(crate) async fn delete(context: &Arc<RequestContext>, _: Source) -> Outcome {
     config::store(context, &PUBLIC_ACCESS_BLOCK, |_| Ok(Some(document(None)))).await?;
     Ok(response::empty(StatusCode::NO_CONTENT))
@@ -83,14 +83,21 @@ mod tests {
     fn settings_that_are_missing_are_off() {
         let of = |inner: &str| {
             let body = format!("<{ROOT}>{inner}</{ROOT}>");
-            read(&xml::read(body.as_bytes(), ROOT, ELEMENTS_MAX).unwrap()).map_err(|error| error.code)
+            read(&xml::read(body.as_bytes(), ROOT, ELEMENTS_MAX).unwrap())
+                .map_err(|error| error.code)
         };
         assert_eq!(of(""), Ok(PublicAccessBlock::default()));
-        let two = "<BlockPublicPolicy>TRUE</BlockPublicPolicy><IgnorePublicAcls>false</IgnorePublicAcls>";
-        assert_eq!(of(two), Ok(PublicAccessBlock { block_public_policy: true, ..Default::default() }));
-        for bad in
-            ["<BlockPublicAcls/>", "<BlockPublicAcls>yes</BlockPublicAcls>", "<BlockAll>true</BlockAll>"]
-        {
+        let two =
+            "<BlockPublicPolicy>TRUE</BlockPublicPolicy><IgnorePublicAcls>false</IgnorePublicAcls>";
+        assert_eq!(
+            of(two),
+            Ok(PublicAccessBlock { block_public_policy: true, ..Default::default() })
+        );
+        for bad in [
+            "<BlockPublicAcls/>",
+            "<BlockPublicAcls>yes</BlockPublicAcls>",
+            "<BlockAll>true</BlockAll>",
+        ] {
             assert_eq!(of(bad), Err("MalformedXML"), "{bad}");
         }
     }

@@ -40,7 +40,8 @@ mod tests {
     #[test]
     fn a_bucket_has_up_to_fifty_tags() {
         let written = |count: usize| {
-            let tags: String = (0..count).map(|n| format!("<Tag><Key>k{n}</Key><Value/></Tag>")).collect();
+            let tags: String =
+                (0..count).map(|n| format!("<Tag><Key>k{n}</Key><Value/></Tag>")).collect();
             let body = format!("<Tagging><TagSet>{tags}</TagSet></Tagging>");
             write(&xml::read(body.as_bytes(), "Tagging", 1000).unwrap(), &mut XmlWriter::new())
                 .map_err(|error| error.code)

@@ -54,7 +54,8 @@ pub(crate) async fn put(context: &Arc<RequestContext>, body: Source) -> Outcome 
         "InvalidBucketState" => S3Error::new(
             error.code,
             error.status,
-            "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed.",
+            "An Object Lock configuration is present on this bucket, so the versioning state \
+             cannot be changed.",
         ),
         _ => error,
     })?;

@@ -1,4 +1,5 @@
-//! A bucket's website: which object is shown for a folder and for an error, and where visitors are redirected.
+//! A bucket's website: which object is shown for a folder and for an error, and where visitors are
+//! redirected.
 //!
 //! Not here: what the document may hold (`protocol::website`), answering visitors (`website`).
 
@@ -16,7 +17,10 @@ use crate::protocol::xml::{Element, XmlWriter};
 /// `?website` of a bucket.
 pub(crate) static WEBSITE: Kind = Kind {
     name: ConfigKind::from_static("website"),
-    missing: ("NoSuchWebsiteConfiguration", "The specified bucket does not have a website configuration"),
+    missing: (
+        "NoSuchWebsiteConfiguration",
+        "The specified bucket does not have a website configuration",
+    ),
     root: "WebsiteConfiguration",
     write,
     written: StatusCode::OK,
@@ -28,7 +32,10 @@ fn write(root: &Element, out: &mut XmlWriter) -> Result<bool, S3Error> {
 }
 
 /// Returns the bucket's website as it is now, or None if it has none.
-pub(crate) async fn present(gateway: &Gateway, bucket: &BucketName) -> Result<Option<Website>, CallError> {
+pub(crate) async fn present(
+    gateway: &Gateway,
+    bucket: &BucketName,
+) -> Result<Option<Website>, CallError> {
     let document = WEBSITE.present(gateway, bucket).await?;
     Ok(document.and_then(|document| website::read(&document).ok()))
 }

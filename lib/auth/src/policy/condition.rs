@@ -3,11 +3,12 @@
 //! * A value fulfils an operator if it matches one of the wanted values, and a negated operator
 //!   (`StringNotLike`) if it matches none of them.
 //! * Without the key, only a negated operator and `...IfExists` are fulfilled.
-//! * `ForAllValues` demands it of each value of the key, `ForAnyValue` of at least one. Without a value, the
-//!   first is fulfilled and the second is not. As AWS documents it, an empty text is no value for them.
+//! * `ForAllValues` demands it of each value of the key, `ForAnyValue` of at least one. Without a
+//!   value, the first is fulfilled and the second is not. As AWS documents it, an empty text is no
+//!   value for them.
 //!
-//! Negation concerns each value, not the result of the set operator. Otherwise `ForAllValues:StringNotEquals`
-//! would be fulfilled by one harmless value among forbidden ones.
+//! Negation concerns each value, not the result of the set operator. Otherwise
+//! `ForAllValues:StringNotEquals` would be fulfilled by one harmless value among forbidden ones.
 //!
 //! Not here: the values of keys (see `key`).
 
@@ -24,8 +25,8 @@ use super::value::{Value, parse_bool, parse_number, parse_time};
 use super::work::Work;
 use crate::error::clip;
 
-/// Shortest prefixes of address ranges that still limit access, as on AWS. A policy with a shorter one is
-/// public.
+/// Shortest prefixes of address ranges that still limit access, as on AWS. A policy with a shorter
+/// one is public.
 const IPV4_PREFIX_MIN: u8 = 8;
 const IPV6_PREFIX_MIN: u8 = 32;
 
@@ -114,7 +115,8 @@ impl Condition {
         let key = Key::parse(key).ok_or_else(|| refuse("Policy has an invalid condition key"))?;
         if key.has_many_values() && set.is_none() && !matches!(kind, Operator::Null) {
             return Err(refuse(
-                "A condition key with several values needs the operator ForAllValues or ForAnyValue",
+                "A condition key with several values needs the operator ForAllValues or \
+                 ForAnyValue",
             ));
         }
         let wanted: Vec<String> = wanted.iter().map(|text| key.canonical(text)).collect();
@@ -123,7 +125,8 @@ impl Condition {
             _ => PolicyError::new(format!("Invalid value in Conditions for operator {operator}")),
         })?;
 
-        let differs = test.patterns().flat_map(Pattern::variables).chain([&key]).any(Key::differs_by_object);
+        let differs =
+            test.patterns().flat_map(Pattern::variables).chain([&key]).any(Key::differs_by_object);
         let dependence = if differs { Dependence::Object } else { Dependence::Request };
         Ok(Self { key, set, if_exists, is_negated, test, dependence })
     }
@@ -145,7 +148,8 @@ impl Condition {
         if let Test::Null(wanted) = &self.test {
             return wanted.contains(&matches!(values, Values::Missing));
         }
-        let fulfils = |value: &Value<'_>| self.test.matches(value, context, work) != self.is_negated;
+        let fulfils =
+            |value: &Value<'_>| self.test.matches(value, context, work) != self.is_negated;
         let fulfils_in_set = |value: &Value<'_>| {
             let is_empty = matches!(value, Value::Text(text) if text.is_empty());
             match self.set {
@@ -168,7 +172,8 @@ impl Condition {
         }
     }
 
-    /// Returns whether it is fulfilled only by requests from fixed users, accounts, addresses or networks.
+    /// Returns whether it is fulfilled only by requests from fixed users, accounts, addresses or
+    /// networks.
     pub(super) fn fixes_origin(&self) -> bool {
         // `ForAllValues` and `...IfExists` are fulfilled without the key, too.
         let needs_match = !self.is_negated && !self.if_exists && self.set != Some(Set::All);
@@ -252,17 +257,17 @@ impl Test {
             Self::Number(order, wanted) => value.number().is_some_and(|value| {
                 wanted.iter().any(|wanted| value.partial_cmp(wanted).is_some_and(order))
             }),
-            Self::Time(order, wanted) => {
-                value.seconds().is_some_and(|value| wanted.iter().any(|wanted| order(value.cmp(wanted))))
-            }
+            Self::Time(order, wanted) => value
+                .seconds()
+                .is_some_and(|value| wanted.iter().any(|wanted| order(value.cmp(wanted)))),
             Self::Bool(wanted) => value.truth().is_some_and(|value| wanted.contains(&value)),
             Self::Binary(wanted) => {
                 let text = value.text();
                 wanted.iter().any(|wanted| wanted == text.as_bytes())
             }
-            Self::Address(ranges) => {
-                value.address().is_some_and(|address| ranges.iter().any(|range| range.contains(address)))
-            }
+            Self::Address(ranges) => value
+                .address()
+                .is_some_and(|address| ranges.iter().any(|range| range.contains(address))),
             Self::Null(_) => false,
         }
     }
@@ -281,7 +286,9 @@ impl Test {
         match self {
             Self::Text(_) | Self::Arn(_) => self.patterns().all(Pattern::is_fixed),
             Self::Address(ranges) => ranges.iter().all(Network::is_narrow),
-            Self::Number(..) | Self::Time(..) | Self::Bool(_) | Self::Binary(_) | Self::Null(_) => false,
+            Self::Number(..) | Self::Time(..) | Self::Bool(_) | Self::Binary(_) | Self::Null(_) => {
+                false
+            }
         }
     }
 }
@@ -305,8 +312,9 @@ fn parse_arn(text: &str, has_variables: bool) -> Option<Vec<Pattern>> {
         }
         false
     });
-    let arn: Vec<Pattern> =
-        parts.map(|part| Pattern::parse(part, Style::Wildcards, has_variables)).collect::<Option<_>>()?;
+    let arn: Vec<Pattern> = parts
+        .map(|part| Pattern::parse(part, Style::Wildcards, has_variables))
+        .collect::<Option<_>>()?;
     if arn.len() == ARN_PARTS { Some(arn) } else { None }
 }
 
@@ -318,8 +326,8 @@ struct Network {
 }
 
 impl Network {
-    /// Parses `203.0.113.0/24`, `2001:db8::/32` or a single address. Refuses IPv4 ranges in the form of IPv6
-    /// addresses, because no client's address has that form.
+    /// Parses `203.0.113.0/24`, `2001:db8::/32` or a single address. Refuses IPv4 ranges in the
+    /// form of IPv6 addresses, because no client's address has that form.
     fn parse(text: &str) -> Option<Self> {
         let (address, prefix) = match text.split_once('/') {
             Some((address, prefix)) => (address, Some(prefix)),
@@ -328,7 +336,9 @@ impl Network {
         let address: IpAddr = address.parse().ok()?;
         let longest = if address.is_ipv4() { 32 } else { 128 };
         let prefix = match prefix {
-            Some(prefix) if prefix.bytes().all(|byte| byte.is_ascii_digit()) => prefix.parse().ok()?,
+            Some(prefix) if prefix.bytes().all(|byte| byte.is_ascii_digit()) => {
+                prefix.parse().ok()?
+            }
             Some(_) => return None,
             None => longest,
         };
@@ -341,8 +351,12 @@ impl Network {
 
     fn contains(&self, address: IpAddr) -> bool {
         let common = match (self.address, address) {
-            (IpAddr::V4(range), IpAddr::V4(address)) => (range.to_bits() ^ address.to_bits()).leading_zeros(),
-            (IpAddr::V6(range), IpAddr::V6(address)) => (range.to_bits() ^ address.to_bits()).leading_zeros(),
+            (IpAddr::V4(range), IpAddr::V4(address)) => {
+                (range.to_bits() ^ address.to_bits()).leading_zeros()
+            }
+            (IpAddr::V6(range), IpAddr::V6(address)) => {
+                (range.to_bits() ^ address.to_bits()).leading_zeros()
+            }
             _ => return false,
         };
         common >= u32::from(self.prefix)
@@ -362,7 +376,8 @@ mod tests {
     use wire::om::KeySettings;
 
     fn condition(operator: &str, key: &str, wanted: &[&str]) -> Condition {
-        Condition::parse(operator, key, wanted, true).unwrap_or_else(|error| panic!("{operator}: {error}"))
+        Condition::parse(operator, key, wanted, true)
+            .unwrap_or_else(|error| panic!("{operator}: {error}"))
     }
 
     /// Judges a condition on `s3:prefix` with this value.
@@ -397,7 +412,12 @@ mod tests {
             ("NumericLessThanEquals", &["10"], &["9", "10"], &["10.1", "x"]),
             ("NumericGreaterThan", &["10"], &["11", "10.1"], &["10", "x"]),
             ("NumericGreaterThanEquals", &["10"], &["10"], &["9", "x"]),
-            ("DateEquals", &["2013-05-24T00:00:00Z"], &["1369353600", "2013-05-24"], &["2013-05-25"]),
+            (
+                "DateEquals",
+                &["2013-05-24T00:00:00Z"],
+                &["1369353600", "2013-05-24"],
+                &["2013-05-25"],
+            ),
             ("DateNotEquals", &["2013-05-24"], &["2013-05-25", "x"], &["1369353600"]),
             ("DateLessThan", &["2013-05-24"], &["2013-05-23"], &["2013-05-24", "x"]),
             ("DateLessThanEquals", &["2013-05-24"], &["2013-05-24"], &["2013-05-25"]),
@@ -405,7 +425,12 @@ mod tests {
             ("DateGreaterThanEquals", &["2013-05-24"], &["2013-05-24"], &["2013-05-23"]),
             ("Bool", &["true"], &["true", "TRUE"], &["false", "1", ""]),
             ("BinaryEquals", &["YWI="], &["ab"], &["YWI=", "a"]),
-            ("ArnLike", &["arn:aws:s3:*::b*"], &["arn:aws:s3:x::bc:d"], &["arn:aws:s3:x:y:b", "arn", "b"]),
+            (
+                "ArnLike",
+                &["arn:aws:s3:*::b*"],
+                &["arn:aws:s3:x::bc:d"],
+                &["arn:aws:s3:x:y:b", "arn", "b"],
+            ),
             (
                 "ArnEquals",
                 &["arn:aws:iam::*:user/?"],
@@ -460,7 +485,11 @@ mod tests {
             ("ForAnyValue:StringNotEquals", &["a"], &["a"], false),
             ("ForAnyValue:StringNotEquals", &["a", "b"], &["a", "b"], false),
         ] {
-            assert_eq!(holds_for_tags(operator, wanted, tags), expected, "{operator} {wanted:?} {tags:?}");
+            assert_eq!(
+                holds_for_tags(operator, wanted, tags),
+                expected,
+                "{operator} {wanted:?} {tags:?}"
+            );
         }
         // An empty text is no value for them.
         assert!(holds("ForAllValues:StringEquals", &["a"], Some("")));
@@ -496,9 +525,13 @@ mod tests {
         }
         let client = question(Action::GetObject);
         let context = Context { question: &client, owner: None };
-        assert!(condition("IpAddress", "aws:SourceIp", &["192.0.2.0/24"]).holds(&context, &Work::default()));
         assert!(
-            !condition("NotIpAddress", "aws:SourceIp", &["192.0.2.0/24"]).holds(&context, &Work::default())
+            condition("IpAddress", "aws:SourceIp", &["192.0.2.0/24"])
+                .holds(&context, &Work::default())
+        );
+        assert!(
+            !condition("NotIpAddress", "aws:SourceIp", &["192.0.2.0/24"])
+                .holds(&context, &Work::default())
         );
     }
 
@@ -521,7 +554,8 @@ mod tests {
                 "StringEquals",
                 "s3:RequestObjectTagKeys",
                 "a",
-                "A condition key with several values needs the operator ForAllValues or ForAnyValue",
+                "A condition key with several values needs the operator ForAllValues or \
+                 ForAnyValue",
             ),
             (
                 "NumericEquals",
@@ -529,14 +563,34 @@ mod tests {
                 "many",
                 "Invalid value in Conditions for operator NumericEquals",
             ),
-            ("DateEquals", "aws:CurrentTime", "2013", "Invalid value in Conditions for operator DateEquals"),
+            (
+                "DateEquals",
+                "aws:CurrentTime",
+                "2013",
+                "Invalid value in Conditions for operator DateEquals",
+            ),
             ("Bool", "aws:SecureTransport", "no", "Invalid value in Conditions for operator Bool"),
-            ("ArnLike", "aws:PrincipalArn", "a:b", "Invalid value in Conditions for operator ArnLike"),
-            ("StringLike", "s3:prefix", "${aws:x}", "Invalid value in Conditions for operator StringLike"),
+            (
+                "ArnLike",
+                "aws:PrincipalArn",
+                "a:b",
+                "Invalid value in Conditions for operator ArnLike",
+            ),
+            (
+                "StringLike",
+                "s3:prefix",
+                "${aws:x}",
+                "Invalid value in Conditions for operator StringLike",
+            ),
             ("IpAddress", "aws:SourceIp", "10.0.0.0/33", "Invalid IP address in Conditions"),
             ("IpAddress", "aws:SourceIp", "10.0.0", "Invalid IP address in Conditions"),
             ("IpAddress", "aws:SourceIp", "10.0.0.0/+8", "Invalid IP address in Conditions"),
-            ("IpAddress", "aws:SourceIp", "::ffff:10.0.0.0/104", "Invalid IP address in Conditions"),
+            (
+                "IpAddress",
+                "aws:SourceIp",
+                "::ffff:10.0.0.0/104",
+                "Invalid IP address in Conditions",
+            ),
         ] {
             let error = Condition::parse(operator, key, &[wanted], true).unwrap_err();
             assert_eq!(error.to_string(), message, "{operator} {key} {wanted}");

@@ -1,5 +1,5 @@
-//! JSON that keeps the order of elements and repeated names, so that a document with two elements of one name
-//! can be refused. A map would silently keep one of them.
+//! JSON that keeps the order of elements and repeated names, so that a document with two elements
+//! of one name can be refused. A map would silently keep one of them.
 
 use std::collections::HashSet;
 use std::fmt;

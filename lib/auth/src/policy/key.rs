@@ -1,12 +1,12 @@
 //! Condition keys: the facts about a request that a policy can refer to, such as `aws:SourceIp`.
 //!
-//! A key exists only for the actions for which AWS's Service Authorization Reference lists it. Otherwise
-//! `GET /bucket/secret?prefix=public/` would fulfil the condition that a listing has the prefix `public/`.
-//! Each key has one source: the connection, the verified signature, a parsed argument of the operation, or
-//! the object. No client can add a key or change another one.
+//! A key exists only for the actions for which AWS's Service Authorization Reference lists it.
+//! Otherwise `GET /bucket/secret?prefix=public/` would fulfil the condition that a listing has the
+//! prefix `public/`. Each key has one source: the connection, the verified signature, a parsed
+//! argument of the operation, or the object. No client can add a key or change another one.
 //!
-//! Some keys describe services that do not exist here, such as VPC endpoints and organizations. They are
-//! known but never have a value, as on AWS for a request from outside.
+//! Some keys describe services that do not exist here, such as VPC endpoints and organizations.
+//! They are known but never have a value, as on AWS for a request from outside.
 //!
 //! Not here: how values are compared (see `condition`).
 
@@ -59,10 +59,11 @@ const ABSENT: [&str; 33] = [
 ];
 
 /// Families of keys with a tag's key at the end that never have a value.
-const ABSENT_TAGS: [&str; 4] = ["aws:principaltag", "aws:requesttag", "aws:resourcetag", "s3:buckettag"];
+const ABSENT_TAGS: [&str; 4] =
+    ["aws:principaltag", "aws:requesttag", "aws:resourcetag", "s3:buckettag"];
 
-/// Keys that tell where a request comes from. A policy that allows access only for a fixed value of one of
-/// them is not public.
+/// Keys that tell where a request comes from. A policy that allows access only for a fixed value of
+/// one of them is not public.
 const ORIGINS: [&str; 15] = [
     "aws:principalaccount",
     "aws:principalarn",
@@ -111,8 +112,12 @@ const SETS_ACL: [Action; 5] = [
     Action::PutObjectAcl,
     Action::PutObjectVersionAcl,
 ];
-const SETS_CLASS: [Action; 4] =
-    [Action::BypassGovernanceRetention, Action::PutObject, Action::PutObjectAcl, Action::PutObjectVersionAcl];
+const SETS_CLASS: [Action; 4] = [
+    Action::BypassGovernanceRetention,
+    Action::PutObject,
+    Action::PutObjectAcl,
+    Action::PutObjectVersionAcl,
+];
 const WRITES: [Action; 2] = [Action::BypassGovernanceRetention, Action::PutObject];
 const LISTS: [Action; 2] = [Action::ListBucket, Action::ListBucketVersions];
 
@@ -212,7 +217,8 @@ impl Key {
     pub(super) fn parse(name: &str) -> Option<Self> {
         let lower = name.to_ascii_lowercase();
         let everywhere = |fact| (fact, ActionSet::default().complement());
-        let only = |fact, actions: &[Action]| (fact, ActionSet::of(|action| actions.contains(&action)));
+        let only =
+            |fact, actions: &[Action]| (fact, ActionSet::of(|action| actions.contains(&action)));
         let (fact, actions) = match lower.as_str() {
             "aws:currenttime" => everywhere(Fact::CurrentTime),
             "aws:epochtime" => everywhere(Fact::EpochTime),
@@ -244,7 +250,9 @@ impl Key {
             "s3:object-lock-legal-hold" => {
                 only(Fact::LegalHold, &[Action::PutObject, Action::PutObjectLegalHold])
             }
-            "s3:object-lock-mode" => only(Fact::LockMode, &[Action::PutObject, Action::PutObjectRetention]),
+            "s3:object-lock-mode" => {
+                only(Fact::LockMode, &[Action::PutObject, Action::PutObjectRetention])
+            }
             "s3:object-lock-remaining-retention-days" => {
                 only(Fact::RetentionDays, &[Action::PutObject, Action::PutObjectRetention])
             }
@@ -264,7 +272,9 @@ impl Key {
             "s3:x-amz-metadata-directive" => only(Fact::MetadataDirective, &WRITES),
             "s3:x-amz-server-side-encryption" => only(Fact::Encryption, &WRITES),
             "s3:x-amz-server-side-encryption-aws-kms-key-id" => only(Fact::EncryptionKey, &WRITES),
-            "s3:x-amz-server-side-encryption-customer-algorithm" => only(Fact::CustomerAlgorithm, &WRITES),
+            "s3:x-amz-server-side-encryption-customer-algorithm" => {
+                only(Fact::CustomerAlgorithm, &WRITES)
+            }
             "s3:x-amz-website-redirect-location" => only(Fact::Redirect, &WRITES),
             absent if ABSENT.contains(&absent) => everywhere(Fact::Nothing),
             _ => {
@@ -292,15 +302,16 @@ impl Key {
         self.fact == Fact::NewTagKeys
     }
 
-    /// Returns whether the value comes from the object, or from what the request sets of it. A question may
-    /// not say these yet.
+    /// Returns whether the value comes from the object, or from what the request sets of it. A
+    /// question may not say these yet.
     pub(super) fn is_of_object(&self) -> bool {
         self.is_of_existing_object() || self.is_of_settings()
     }
 
     /// Returns whether the value can differ between the objects of one request.
     pub(super) fn differs_by_object(&self) -> bool {
-        self.is_of_object() || matches!(self.fact, Fact::VersionId | Fact::IfMatch | Fact::IfNoneMatch)
+        self.is_of_object()
+            || matches!(self.fact, Fact::VersionId | Fact::IfMatch | Fact::IfNoneMatch)
     }
 
     fn is_of_existing_object(&self) -> bool {
@@ -334,7 +345,10 @@ impl Key {
                 let bare = wanted.replace(['"', ' '], "");
                 let grantee = |text: &str| match text.split_once('=') {
                     Some((kind, name)) => {
-                        format!("{}={name}", kind.to_ascii_lowercase().replace("address", "Address"))
+                        format!(
+                            "{}={name}",
+                            kind.to_ascii_lowercase().replace("address", "Address")
+                        )
                     }
                     None => text.to_owned(),
                 };
@@ -388,7 +402,8 @@ impl Key {
             // An IPv4 client of an IPv6 socket has a mapped address.
             Fact::Address => Value::Address(conditions.address?.to_canonical()),
             Fact::SecureTransport => Value::Bool(conditions.is_secure),
-            // No connection has an older version. The question does not say whether it has a newer one.
+            // No connection has an older version. The question does not say whether it has a newer
+            // one.
             Fact::TlsVersion if conditions.is_secure => Value::of_text("1.2"),
             Fact::TlsVersion => return None,
             Fact::CurrentTime => Value::Time(seconds(conditions.time_ms)),
@@ -397,20 +412,20 @@ impl Key {
             Fact::UserAgent => text(conditions.user_agent?),
             Fact::IfMatch => match writing.condition? {
                 WriteCondition::IfMatch(etag) => Value::Text(etag.to_string().into()),
-                WriteCondition::IfPresent | WriteCondition::IfNoneMatch { must_exist: true, .. } => {
-                    Value::of_text("*")
-                }
+                WriteCondition::IfPresent
+                | WriteCondition::IfNoneMatch { must_exist: true, .. } => Value::of_text("*"),
                 _ => return None,
             },
-            // Policies demand this key so that nothing is overwritten. A list of ETags does not promise that.
+            // Policies demand this key so that nothing is overwritten. A list of ETags does not
+            // promise that.
             Fact::IfNoneMatch => match writing.condition? {
                 WriteCondition::IfAbsent => Value::of_text("*"),
                 _ => return None,
             },
             Fact::CannedAcl => Value::of_text(writing.canned_acl?),
-            Fact::Grant(wanted) => {
-                Value::of_text(&writing.grants.iter().find(|(permission, _)| permission == wanted)?.1)
-            }
+            Fact::Grant(wanted) => Value::of_text(
+                &writing.grants.iter().find(|(permission, _)| permission == wanted)?.1,
+            ),
             Fact::StorageClass => Value::of_text(writing.storage_class?.name()),
             Fact::MetadataDirective => {
                 Value::of_text(if writing.replaces_metadata? { "REPLACE" } else { "COPY" })
@@ -423,7 +438,9 @@ impl Key {
             },
             // Naming the default key is the same as naming none.
             Fact::EncryptionKey => match writing.encryption? {
-                DataKeyHolder::Named { key, .. } if key != CLUSTER_ENCRYPTION_KEY => Value::of_text(key),
+                DataKeyHolder::Named { key, .. } if key != CLUSTER_ENCRYPTION_KEY => {
+                    Value::of_text(key)
+                }
                 _ => return None,
             },
             Fact::CustomerAlgorithm => match writing.encryption? {
@@ -454,13 +471,15 @@ impl Key {
                 Scheme::HeaderV4 | Scheme::QueryV4 | Scheme::FormV4 => "AWS4-HMAC-SHA256",
                 Scheme::HeaderV2 | Scheme::QueryV2 | Scheme::FormV2 => "AWS",
             }),
-            Fact::SignatureAge => {
-                Value::Number(conditions.time_ms.saturating_sub(conditions.signature?.signed_ms?) as f64)
-            }
+            Fact::SignatureAge => Value::Number(
+                conditions.time_ms.saturating_sub(conditions.signature?.signed_ms?) as f64,
+            ),
             Fact::PayloadHash => Value::of_text(conditions.payload?),
             Fact::Prefix => Value::of_text(question.listing.prefix?),
             Fact::Delimiter => Value::of_text(question.listing.delimiter?),
-            Fact::MaxKeys => Value::Number(question.listing.max_keys.unwrap_or(MAX_KEYS_DEFAULT).into()),
+            Fact::MaxKeys => {
+                Value::Number(question.listing.max_keys.unwrap_or(MAX_KEYS_DEFAULT).into())
+            }
             Fact::VersionId => Value::of_text(question.version_id?),
             Fact::CopySource => {
                 let (bucket, key) = writing.copy_source?;
@@ -472,12 +491,15 @@ impl Key {
                 RetentionMode::Compliance => "COMPLIANCE",
             }),
             Fact::RetainUntil => Value::Time(seconds(retention?.until_ms)),
-            // Rounded up: a client that asks for 30 days does so a moment before the request arrives.
+            // Rounded up: a client that asks for 30 days does so a moment before the request
+            // arrives.
             Fact::RetentionDays => {
                 let left_ms = retention?.until_ms.saturating_sub(conditions.time_ms);
                 Value::Number(left_ms.div_ceil(DAY_MS) as f64)
             }
-            Fact::LegalHold => Value::of_text(if question.settings?.legal_hold? { "ON" } else { "OFF" }),
+            Fact::LegalHold => {
+                Value::of_text(if question.settings?.legal_hold? { "ON" } else { "OFF" })
+            }
             Fact::NewTag(key) => tag(&question.settings?.tags, key)?,
             Fact::ObjectTag(key) => tag(question.object?.tags, key)?,
         };
@@ -489,8 +511,8 @@ fn seconds(ms: u64) -> i64 {
     i64::try_from(ms / 1000).unwrap_or(i64::MAX)
 }
 
-/// Returns the value of a tag. As in all names of condition keys, the case of the tag's key does not matter.
-/// If two tags differ only in that, the one with the same case counts.
+/// Returns the value of a tag. As in all names of condition keys, the case of the tag's key does
+/// not matter. If two tags differ only in that, the one with the same case counts.
 fn tag<'a>(tags: &'a [(String, String)], key: &str) -> Option<Value<'a>> {
     let exact = tags.iter().find(|(other, _)| other == key);
     let found = exact.or_else(|| tags.iter().find(|(other, _)| other.eq_ignore_ascii_case(key)));
@@ -604,14 +626,23 @@ mod tests {
         assert!(!is_unknown(settings, &Question { object: None, ..known }));
         assert!(is_unknown(settings, &Question { settings: None, ..known }));
         // The action has no such key, so it is missing and not unknown.
-        assert!(!is_unknown(settings, &Question { action: Action::GetObject, settings: None, ..known }));
+        assert!(!is_unknown(
+            settings,
+            &Question { action: Action::GetObject, settings: None, ..known }
+        ));
     }
 
     #[test]
     fn other_names_are_no_keys() {
-        for name in
-            ["", "aws:", "prefix", "s3:Foo", "s3:ExistingObjectTag", "s3:ExistingObjectTag/", "s3:a/b"]
-        {
+        for name in [
+            "",
+            "aws:",
+            "prefix",
+            "s3:Foo",
+            "s3:ExistingObjectTag",
+            "s3:ExistingObjectTag/",
+            "s3:a/b",
+        ] {
             assert!(Key::parse(name).is_none(), "{name}");
         }
     }

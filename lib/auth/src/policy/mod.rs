@@ -1,5 +1,5 @@
-//! Bucket policies in AWS's policy language. A policy is parsed once and then judges requests without looking
-//! at its JSON again.
+//! Bucket policies in AWS's policy language. A policy is parsed once and then judges requests
+//! without looking at its JSON again.
 //!
 //! ```text
 //!   error, value <- key <- pattern <- condition <- statement <- parse <- Policy
@@ -7,7 +7,8 @@
 //!
 //! Invariants:
 //! * A policy that is not understood whole is refused.
-//! * The time of a decision has a fixed limit, whatever the policy and the request are (see `work`).
+//! * The time of a decision has a fixed limit, whatever the policy and the request are (see
+//!   `work`).
 //!
 //! Not here: owners, ACLs and the order in which rules count (see `authorize`).
 
@@ -49,18 +50,25 @@ pub(crate) enum Found {
     Statement(usize),
     /// None applies.
     Nothing,
-    /// It depends on the object or on what the request sets of it, which the question does not say yet.
+    /// It depends on the object or on what the request sets of it, which the question does not say
+    /// yet.
     Unknown,
     /// The evaluation was given up, because it takes too much work.
     TooCostly,
 }
 
 impl Policy {
-    /// Parses the document of a policy for this bucket. Refuses a document that is not understood whole.
+    /// Parses the document of a policy for this bucket. Refuses a document that is not understood
+    /// whole.
     pub fn parse(document: &[u8], bucket: &str) -> Result<Self, PolicyError> {
         let statements = parse::parse(document, bucket)?;
         let is_public = statements.iter().any(Statement::is_public);
-        Ok(Self { bucket: bucket.to_owned(), statements: statements.into(), is_public, batch: None })
+        Ok(Self {
+            bucket: bucket.to_owned(),
+            statements: statements.into(),
+            is_public,
+            batch: None,
+        })
     }
 
     /// Returns the name of the bucket that the policy was parsed for.
@@ -68,14 +76,16 @@ impl Policy {
         &self.bucket
     }
 
-    /// Returns the same policy for the questions of one request about this many keys. The questions may differ only in
-    /// action, key, version, ETag and object. Conditions on anything else are evaluated once, and all keys share a limit of work.
+    /// Returns the same policy for the questions of one request about this many keys. The questions
+    /// may differ only in action, key, version, ETag and object. Conditions on anything else are
+    /// evaluated once, and all keys share a limit of work.
     #[must_use]
     pub fn for_batch(&self, keys: usize) -> Self {
         Self { batch: Some(Arc::new(Mutex::new(Batch::new(keys)))), ..self.clone() }
     }
 
-    /// Returns whether the caller should let other tasks run before it asks about the next key of a batch.
+    /// Returns whether the caller should let other tasks run before it asks about the next key of a
+    /// batch.
     pub fn take_pause(&self) -> bool {
         self.batch().is_some_and(|mut batch| batch.take_pause())
     }
@@ -84,8 +94,8 @@ impl Policy {
         self.batch.as_ref().map(|batch| batch.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Returns whether the policy is public by AWS's definition: whether it allows access to more than fixed
-    /// users, accounts, addresses or networks.
+    /// Returns whether the policy is public by AWS's definition: whether it allows access to more
+    /// than fixed users, accounts, addresses or networks.
     pub fn is_public(&self) -> bool {
         self.is_public
     }
@@ -119,9 +129,10 @@ impl Policy {
             }
             let evaluate = || statement.holds(Dependence::Request, context, &work);
             let common = match &mut batch {
-                Some(batch) => {
-                    *batch.common.entry((position, context.question.action)).or_insert_with(evaluate)
-                }
+                Some(batch) => *batch
+                    .common
+                    .entry((position, context.question.action))
+                    .or_insert_with(evaluate),
                 None => evaluate(),
             };
             if common == Match::No {
@@ -156,7 +167,8 @@ mod tests {
                 {{"Action":"s3:PutObject","Resource":"arn:aws:s3:::bucket/*",{statement}}}
             ]}}"#
         );
-        Policy::parse(text.as_bytes(), "bucket").unwrap_or_else(|error| panic!("{statement}: {error}"))
+        Policy::parse(text.as_bytes(), "bucket")
+            .unwrap_or_else(|error| panic!("{statement}: {error}"))
     }
 
     #[test]
@@ -190,9 +202,13 @@ mod tests {
             (r#""IpAddress":{"aws:SourceIp":"2001:db8::/32"}"#, false),
             (r#""IpAddress":{"aws:SourceIp":"2001::/16"}"#, true),
             (r#""NotIpAddress":{"aws:SourceIp":"10.0.0.0/8"}"#, true),
-            (r#""IpAddress":{"aws:SourceIp":"0.0.0.0/0"},"StringEquals":{"aws:SourceVpce":"a"}"#, false),
+            (
+                r#""IpAddress":{"aws:SourceIp":"0.0.0.0/0"},"StringEquals":{"aws:SourceVpce":"a"}"#,
+                false,
+            ),
         ] {
-            let statement = format!(r#""Effect":"Allow","Principal":"*","Condition":{{{condition}}}"#);
+            let statement =
+                format!(r#""Effect":"Allow","Principal":"*","Condition":{{{condition}}}"#);
             assert_eq!(policy(&statement).is_public(), is_public, "{condition}");
         }
     }
@@ -211,8 +227,9 @@ mod tests {
             {"aws:PrincipalArn":"arn:aws:iam::${aws:userid, 'a'}:user/*"},"NotIpAddress":{"aws:SourceIp":
             "10.0.0.0/8"},"DateLessThan":{"aws:CurrentTime":"2013-05-25"}}}]}"#;
         let context = testing::context(Action::ListBucket);
-        let judge =
-            |document: &[u8]| Some(Policy::parse(document, "bucket").ok()?.find(Effect::Deny, &context));
+        let judge = |document: &[u8]| {
+            Some(Policy::parse(document, "bucket").ok()?.find(Effect::Deny, &context))
+        };
         assert_eq!(judge(document), Some(Found::Statement(0)));
         let mut verdicts = [0; 2];
         for at in 0..document.len() {
@@ -243,11 +260,17 @@ mod tests {
 
     #[test]
     fn a_costly_evaluation_is_given_up() {
-        for (key, pattern, count) in
-            [("s3:prefix", "*ab*", 256), ("s3:prefix", "*?b*", 85), ("aws:userid", "${s3:prefix}", 200)]
-        {
+        for (key, pattern, count) in [
+            ("s3:prefix", "*ab*", 256),
+            ("s3:prefix", "*?b*", 85),
+            ("aws:userid", "${s3:prefix}", 200),
+        ] {
             let policy = denying(key, &vec![pattern.to_owned(); count]);
-            assert_eq!(find_for(&policy, Action::ListBucket, &"a".repeat(1024)), Found::Nothing, "{pattern}");
+            assert_eq!(
+                find_for(&policy, Action::ListBucket, &"a".repeat(1024)),
+                Found::Nothing,
+                "{pattern}"
+            );
             assert_eq!(
                 find_for(&policy, Action::ListBucket, &"a".repeat(30_000)),
                 Found::TooCostly,

@@ -1,14 +1,15 @@
 //! Parses and checks the document of a bucket policy.
 //!
-//! A policy is refused if any part of it is not understood, or if a part of it could never apply. Whoever
-//! writes it then learns of a mistake at once, and not when the data turns out to be public. The messages are
-//! S3's where it has one. Actions that are not about a bucket, such as `s3:ListAllMyBuckets`, are an exception. People
-//! copy them from the policies of users, so they are accepted and have no effect.
+//! A policy is refused if any part of it is not understood, or if a part of it could never apply.
+//! Whoever writes it then learns of a mistake at once, and not when the data turns out to be
+//! public. The messages are S3's where it has one. Actions that are not about a bucket, such as
+//! `s3:ListAllMyBuckets`, are an exception. People copy them from the policies of users, so they
+//! are accepted and have no effect.
 //!
 //! # Principals
 //!
-//! A user here is what an account with one user is on AWS. Its canonical id is the id of the account, the
-//! name of the user and the user's unique id. So these are the same principal:
+//! A user here is what an account with one user is on AWS. Its canonical id is the id of the
+//! account, the name of the user and the user's unique id. So these are the same principal:
 //!
 //! ```text
 //!   {"CanonicalUser": "reports"}                          {"AWS": "reports"}
@@ -16,7 +17,8 @@
 //!   {"AWS": "arn:aws:iam:::user/reports"}, as Ceph and MinIO write it
 //! ```
 //!
-//! Display names and access keys name nobody: a display name can have several users, and keys change.
+//! Display names and access keys name nobody: a display name can have several users, and keys
+//! change.
 //!
 //! Not here: whether the users exist (see [`Policy::users`](super::Policy::users)).
 
@@ -33,7 +35,8 @@ use crate::error::clip;
 
 /// Maximum size of a policy in bytes, as on AWS.
 const POLICY_BYTES_MAX: usize = 20 * 1024;
-/// Maximum [`Pattern::passes`] of all patterns of a policy together. It bounds the time of a decision.
+/// Maximum [`Pattern::passes`] of all patterns of a policy together. It bounds the time of a
+/// decision.
 const PASSES_MAX: usize = 256;
 
 const ARN: &str = "arn:aws:s3:::";
@@ -59,14 +62,17 @@ static ACTIONS: LazyLock<Vec<(Action, String)>> = LazyLock::new(|| {
 /// The names of all other actions, in lower case.
 static OTHER_ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let of_service = Action::ALL.iter().filter(|action| action.scope() == Scope::Service);
-    let of_control = CONTROL_ACTIONS.split(' ').map(|name| format!("s3:{}", name.to_ascii_lowercase()));
+    let of_control =
+        CONTROL_ACTIONS.split(' ').map(|name| format!("s3:{}", name.to_ascii_lowercase()));
     of_service.map(|action| action.name().to_ascii_lowercase()).chain(of_control).collect()
 });
 
 /// Parses the document of a policy for this bucket.
 pub(super) fn parse(document: &[u8], bucket: &str) -> Result<Vec<Statement>, PolicyError> {
     if document.len() > POLICY_BYTES_MAX {
-        return Err(PolicyError::new("Normalized policy document exceeds the maximum allowed size"));
+        return Err(PolicyError::new(
+            "Normalized policy document exceeds the maximum allowed size",
+        ));
     }
     if document.first() != Some(&b'{') {
         return Err(PolicyError::new("Policies must be valid JSON and the first byte must be '{'"));
@@ -135,7 +141,11 @@ fn repeated(name: &str) -> PolicyError {
     PolicyError::new(format!("Statement/policy already has instance of {}", clip(name)))
 }
 
-fn parse_statement(json: &Json, bucket: &str, has_variables: bool) -> Result<Statement, PolicyError> {
+fn parse_statement(
+    json: &Json,
+    bucket: &str,
+    has_variables: bool,
+) -> Result<Statement, PolicyError> {
     let object = Object::of(json, &FIELDS)?;
     let sid = match object.get("Sid") {
         None => None,
@@ -145,7 +155,9 @@ fn parse_statement(json: &Json, bucket: &str, has_variables: bool) -> Result<Sta
     let effect = match object.required("Effect")? {
         Json::Text(effect) if effect == "Allow" => Effect::Allow,
         Json::Text(effect) if effect == "Deny" => Effect::Deny,
-        Json::Text(effect) => return Err(PolicyError::new(format!("Invalid effect: {}", clip(effect)))),
+        Json::Text(effect) => {
+            return Err(PolicyError::new(format!("Invalid effect: {}", clip(effect))));
+        }
         _ => return Err(PolicyError::new(INVALID_SYNTAX)),
     };
     let (principals, is_negated) = object.either("Principal", "NotPrincipal")?;
@@ -163,7 +175,8 @@ fn parse_statement(json: &Json, bucket: &str, has_variables: bool) -> Result<Sta
         parse_resource(text, bucket, has_variables)
             .ok_or_else(|| PolicyError::new("Policy has invalid resource").with_detail(text))
     };
-    let resources = Element { is_negated, list: paths.iter().map(parse).collect::<Result<_, _>>()? };
+    let resources =
+        Element { is_negated, list: paths.iter().map(parse).collect::<Result<_, _>>()? };
 
     let conditions = match object.get("Condition") {
         Some(conditions) => parse_conditions(conditions, has_variables)?,
@@ -193,7 +206,8 @@ fn parse_statement(json: &Json, bucket: &str, has_variables: bool) -> Result<Sta
             return Err(PolicyError::new(message).with_detail(text));
         }
         if !conditions.iter().all(|condition| condition.key.exists_for(usable)) {
-            let message = "Conditions do not apply to combination of actions and resources in statement";
+            let message =
+                "Conditions do not apply to combination of actions and resources in statement";
             return Err(PolicyError::new(message).with_detail(text));
         }
     }
@@ -201,8 +215,8 @@ fn parse_statement(json: &Json, bucket: &str, has_variables: bool) -> Result<Sta
     Ok(Statement { sid, effect, principals, actions, resources, conditions })
 }
 
-/// Returns the actions on buckets and objects that a text such as `s3:Get*` names. None if it names no action of S3 at
-/// all. Case does not matter.
+/// Returns the actions on buckets and objects that a text such as `s3:Get*` names. None if it names
+/// no action of S3 at all. Case does not matter.
 fn parse_action(text: &str) -> Option<ActionSet> {
     let wanted = text.to_ascii_lowercase();
     if wanted != "*" && !wanted.starts_with("s3:") {
@@ -210,7 +224,8 @@ fn parse_action(text: &str) -> Option<ActionSet> {
     }
     let is_named = like(&wanted);
     let names = ACTIONS.iter().filter(|(_, name)| is_named(name));
-    let named = names.fold(ActionSet::default(), |set, (action, _)| set.union(ActionSet::only(*action)));
+    let named =
+        names.fold(ActionSet::default(), |set, (action, _)| set.union(ActionSet::only(*action)));
     (!named.is_empty() || OTHER_ACTIONS.iter().any(|name| is_named(name))).then_some(named)
 }
 
@@ -294,7 +309,11 @@ mod tests {
     /// A policy whose only statement has these elements besides the usual ones.
     fn statement(elements: &str) -> String {
         let default = |name: &str, element: &str| {
-            if elements.contains(&format!("{name}\":")) { String::new() } else { format!(",{element}") }
+            if elements.contains(&format!("{name}\":")) {
+                String::new()
+            } else {
+                format!(",{element}")
+            }
         };
         let effect = default("Effect", r#""Effect":"Allow""#);
         let principal = default("Principal", r#""Principal":"*""#);
@@ -318,8 +337,12 @@ mod tests {
                 r#""Principal":{"AWS":["*","a"],"CanonicalUser":"b","Service":"logging.s3.amazonaws.com"}"#,
             ),
             &statement(r#""Action":["s3:getobject","s3:Put*"]"#),
-            &statement(r#""Action":"s3:*","Resource":["arn:aws:s3:::bucket","arn:aws:s3:::bucket/*"]"#),
-            &statement(r#""Action":"s3:ListBucket","Resource":["arn:aws:s3:::*","arn:aws:s3:::*/*"]"#),
+            &statement(
+                r#""Action":"s3:*","Resource":["arn:aws:s3:::bucket","arn:aws:s3:::bucket/*"]"#,
+            ),
+            &statement(
+                r#""Action":"s3:ListBucket","Resource":["arn:aws:s3:::*","arn:aws:s3:::*/*"]"#,
+            ),
             &statement(r#""Resource":"arn:aws:s3:::buck*""#),
             &statement(r#""Resource":"arn:aws:s3:::bucket/${aws:username}/*""#),
             &statement(
@@ -346,8 +369,14 @@ mod tests {
             (r#"{"Statement":[]}"#, "Could not parse the policy: Statement is empty!"),
             (r#"{"Statement":"x"}"#, INVALID_SYNTAX),
             (r#"{"Statement":[{}]}"#, "Missing required field Effect"),
-            (r#"{"Statement":[],"Statement":[]}"#, "Statement/policy already has instance of Statement"),
-            (r#"{"Version":"2012-10-18","Statement":[]}"#, "The policy must contain a valid version string"),
+            (
+                r#"{"Statement":[],"Statement":[]}"#,
+                "Statement/policy already has instance of Statement",
+            ),
+            (
+                r#"{"Version":"2012-10-18","Statement":[]}"#,
+                "The policy must contain a valid version string",
+            ),
             (r#"{"version":"2012-10-17","Statement":[]}"#, "Unknown field version"),
             (&statement(r#""Effect":"allow""#), "Invalid effect: allow"),
             (
@@ -359,11 +388,23 @@ mod tests {
             (&statement(r#""Principal":"user""#), "Invalid principal in policy"),
             (&statement(r#""Principal":{}"#), "Missing required field Principal cannot be empty!"),
             (&statement(r#""Principal":{"Federated":"x"}"#), "Invalid principal in policy"),
-            (&statement(r#""Principal":{"AWS":"arn:aws:iam::*:root"}"#), "Invalid principal in policy"),
-            (&statement(r#""Principal":{"AWS":"arn:aws:iam::a:user/b"}"#), "Invalid principal in policy"),
-            (&statement(r#""Principal":{"AWS":"arn:aws:iam::a:role/a"}"#), "Invalid principal in policy"),
+            (
+                &statement(r#""Principal":{"AWS":"arn:aws:iam::*:root"}"#),
+                "Invalid principal in policy",
+            ),
+            (
+                &statement(r#""Principal":{"AWS":"arn:aws:iam::a:user/b"}"#),
+                "Invalid principal in policy",
+            ),
+            (
+                &statement(r#""Principal":{"AWS":"arn:aws:iam::a:role/a"}"#),
+                "Invalid principal in policy",
+            ),
             (&statement(r#""Principal":{"AWS":[]}"#), "Invalid principal in policy"),
-            (&statement(r#""NotPrincipal":{"AWS":"a"}"#), "Allow with NotPrincipal is not allowed."),
+            (
+                &statement(r#""NotPrincipal":{"AWS":"a"}"#),
+                "Allow with NotPrincipal is not allowed.",
+            ),
             (&statement(r#""Action":"GetObject""#), "Policy has invalid action"),
             (&statement(r#""Action":"s3:Getobjects""#), "Policy has invalid action"),
             (&statement(r#""Action":"ec2:*""#), "Policy has invalid action"),
@@ -390,7 +431,10 @@ mod tests {
                 ),
                 NO_CONDITION,
             ),
-            (&statement(r#""Action":"s3:*","Condition":{"Null":{"s3:prefix":"true"}}"#), NO_CONDITION),
+            (
+                &statement(r#""Action":"s3:*","Condition":{"Null":{"s3:prefix":"true"}}"#),
+                NO_CONDITION,
+            ),
             (&statement(r#""Condition":{"StringEquals":"a"}"#), INVALID_SYNTAX),
             (&statement(r#""Condition":{"StringEquals":{"aws:Referer":[]}}"#), INVALID_SYNTAX),
             (&statement(r#""Condition":{"StringEquals":{"aws:Referer":null}}"#), INVALID_SYNTAX),

@@ -1,10 +1,12 @@
-//! Texts in policies: with wildcards (`*` any text, `?` any one character) and variables (`${aws:username}`).
+//! Texts in policies: with wildcards (`*` any text, `?` any one character) and variables
+//! (`${aws:username}`).
 //!
-//! A pattern is cut at its asterisks. The first and the last part must be the text's start and end. Each other
-//! part is searched behind the one before it, and its first occurrence is the right one: a later one would
-//! leave less text for the rest. So nothing is tried twice, and one pass over the text is enough. Only a short part
-//! with question marks is compared at each place. [`Pattern::passes`] is an upper bound of both, and a policy has
-//! a limit for it. Each match also counts the work that it really does (see `work`).
+//! A pattern is cut at its asterisks. The first and the last part must be the text's start and end.
+//! Each other part is searched behind the one before it, and its first occurrence is the right one:
+//! a later one would leave less text for the rest. So nothing is tried twice, and one pass over the
+//! text is enough. Only a short part with question marks is compared at each place.
+//! [`Pattern::passes`] is an upper bound of both, and a policy has a limit for it. Each match also
+//! counts the work that it really does (see `work`).
 //!
 //! The value of a variable is a plain text, even if it contains an asterisk.
 //!
@@ -16,12 +18,13 @@ use std::collections::BTreeMap;
 use super::key::{Context, Key, Values};
 use super::work::Work;
 
-/// Assumed length of a variable's value, in characters. It is more than a policy may have passes, so no variable
-/// stands between two asterisks together with a question mark.
+/// Assumed length of a variable's value, in characters. It is more than a policy may have passes,
+/// so no variable stands between two asterisks together with a question mark.
 const VARIABLE_LENGTH: usize = 1024;
 /// Steps of work that it takes to begin a comparison or to copy a part.
 const START_STEPS: usize = 8;
-/// Steps of work that [`shift_and`] takes for each byte of the text, if the pattern is as long as a policy allows.
+/// Steps of work that [`shift_and`] takes for each byte of the text, if the pattern is as long as a
+/// policy allows.
 const SHIFT_AND_STEPS: usize = 12;
 
 /// How a pattern is compared.
@@ -29,8 +32,8 @@ const SHIFT_AND_STEPS: usize = 12;
 pub(super) enum Style {
     /// Character by character.
     Exact,
-    /// Like `Exact`, but `a` equals `A`. This is so only for ASCII letters, because letters of other scripts
-    /// can look the same.
+    /// Like `Exact`, but `a` equals `A`. This is so only for ASCII letters, because letters of
+    /// other scripts can look the same.
     IgnoringCase,
     /// With wildcards.
     Wildcards,
@@ -76,8 +79,8 @@ enum Segment {
 }
 
 impl Pattern {
-    /// Parses a text. Returns None if it has a variable without an end, an unknown one, or one with several
-    /// values. Without `has_variables`, as in policies of 2008, `${` is plain text.
+    /// Parses a text. Returns None if it has a variable without an end, an unknown one, or one with
+    /// several values. Without `has_variables`, as in policies of 2008, `${` is plain text.
     pub(super) fn parse(text: &str, style: Style, has_variables: bool) -> Option<Self> {
         let parts = parse_parts(text, style, has_variables)?;
         let has_variable = parts.iter().any(|part| matches!(part, Part::Variable { .. }));
@@ -109,7 +112,8 @@ impl Pattern {
                     }
                 };
                 // What is longer than the text cannot match it.
-                Glob::of(parts, text.len(), value).is_some_and(|glob| glob.matches(text, self.style, work))
+                Glob::of(parts, text.len(), value)
+                    .is_some_and(|glob| glob.matches(text, self.style, work))
             }
         }
     }
@@ -145,11 +149,14 @@ impl Pattern {
     }
 }
 
-/// Returns a function that tells whether a text matches a pattern with wildcards and without variables.
+/// Returns a function that tells whether a text matches a pattern with wildcards and without
+/// variables.
 pub(super) fn like(pattern: &str) -> impl Fn(&str) -> bool {
     let parts = parse_parts(pattern, Style::Wildcards, false);
     let glob = parts.and_then(|parts| Glob::of(&parts, usize::MAX, |_| None));
-    move |text| glob.as_ref().is_some_and(|glob| glob.matches(text, Style::Wildcards, &Work::default()))
+    move |text| {
+        glob.as_ref().is_some_and(|glob| glob.matches(text, Style::Wildcards, &Work::default()))
+    }
 }
 
 fn parse_parts(text: &str, style: Style, has_variables: bool) -> Option<Vec<Part>> {
@@ -193,8 +200,8 @@ fn variable_part(text: &str) -> Option<Part> {
 }
 
 impl Glob {
-    /// Replaces the variables in `parts` by their values. Returns None if one has neither a value nor a
-    /// default, or if the values have more than `bytes_max` bytes together.
+    /// Replaces the variables in `parts` by their values. Returns None if one has neither a value
+    /// nor a default, or if the values have more than `bytes_max` bytes together.
     fn of<'a>(
         parts: &'a [Part],
         bytes_max: usize,
@@ -232,8 +239,12 @@ impl Glob {
         if let (Style::IgnoringCase, Segment::Text(wanted)) = (style, first) {
             return wanted.eq_ignore_ascii_case(text);
         }
-        let Some((last, middle)) = others.split_last() else { return first.after(text) == Some("") };
-        let Some(inner) = first.after(text).and_then(|rest| last.before(rest)) else { return false };
+        let Some((last, middle)) = others.split_last() else {
+            return first.after(text) == Some("");
+        };
+        let Some(inner) = first.after(text).and_then(|rest| last.before(rest)) else {
+            return false;
+        };
         middle.iter().try_fold(inner, |rest, segment| segment.after_first(rest, work)).is_some()
     }
 }
@@ -290,9 +301,11 @@ impl Segment {
                 (text.find(wanted.as_str()).map(|at| &text[at + wanted.len()..]), wanted.len(), 1)
             }
             Self::Holes(wanted) if wanted.len() > text.len() => return None,
-            Self::Holes(wanted) if wanted.len() <= SHIFT_AND_STEPS => {
-                (text.char_indices().find_map(|(at, _)| self.after(&text[at..])), wanted.len(), wanted.len())
-            }
+            Self::Holes(wanted) if wanted.len() <= SHIFT_AND_STEPS => (
+                text.char_indices().find_map(|(at, _)| self.after(&text[at..])),
+                wanted.len(),
+                wanted.len(),
+            ),
             Self::Holes(wanted) => (shift_and(wanted, text), wanted.len(), SHIFT_AND_STEPS),
         };
 
@@ -302,8 +315,9 @@ impl Segment {
     }
 }
 
-/// Returns what follows the first occurrence of `wanted` in a text. This is the Shift-And algorithm, which reads each
-/// character once. Bit `n` of its state says whether the text so far ends with the first `n + 1` wanted characters.
+/// Returns what follows the first occurrence of `wanted` in a text. This is the Shift-And
+/// algorithm, which reads each character once. Bit `n` of its state says whether the text so far
+/// ends with the first `n + 1` wanted characters.
 fn shift_and<'a>(wanted: &[Option<char>], text: &'a str) -> Option<&'a str> {
     let last = wanted.len().checked_sub(1)?;
     let mut state = vec![0u64; last / 64 + 1];
@@ -390,8 +404,13 @@ mod tests {
         assert!(!matches("*${aws:PrincipalTag/team}*", Style::Wildcards, "all"));
         let old = Pattern::parse("${aws:username}", Style::Exact, false).unwrap();
         assert!(old.matches("${aws:username}", &context(Action::GetObject), &Work::default()));
-        for wrong in ["${aws:username", "${}", "${aws:foo}", "${aws:userid, x}", "${s3:RequestObjectTagKeys}"]
-        {
+        for wrong in [
+            "${aws:username",
+            "${}",
+            "${aws:foo}",
+            "${aws:userid, x}",
+            "${s3:RequestObjectTagKeys}",
+        ] {
             assert!(Pattern::parse(wrong, Style::Exact, true).is_none(), "{wrong}");
         }
     }
@@ -433,7 +452,11 @@ mod tests {
             ("${aws:userid}?*", 1),
             ("*?${aws:userid}*", 3 + VARIABLE_LENGTH),
         ] {
-            assert_eq!(Pattern::parse(text, Style::Wildcards, true).unwrap().passes(), passes, "{text}");
+            assert_eq!(
+                Pattern::parse(text, Style::Wildcards, true).unwrap().passes(),
+                passes,
+                "{text}"
+            );
         }
     }
 

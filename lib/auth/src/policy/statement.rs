@@ -59,7 +59,8 @@ pub(super) enum Resource {
     Bucket,
     /// Objects whose key matches.
     Objects(Pattern),
-    /// A pattern with a wildcard in the bucket's name. It is compared with `bucket` and `bucket/key`.
+    /// A pattern with a wildcard in the bucket's name. It is compared with `bucket` and
+    /// `bucket/key`.
     Path(Pattern),
 }
 
@@ -87,9 +88,16 @@ impl Statement {
     }
 
     /// Judges whether a request fulfils those of its conditions that have this dependence.
-    pub(super) fn holds(&self, dependence: Dependence, context: &Context<'_>, work: &Work) -> Match {
+    pub(super) fn holds(
+        &self,
+        dependence: Dependence,
+        context: &Context<'_>,
+        work: &Work,
+    ) -> Match {
         let mut is_unknown = false;
-        for condition in self.conditions.iter().filter(|condition| condition.dependence == dependence) {
+        for condition in
+            self.conditions.iter().filter(|condition| condition.dependence == dependence)
+        {
             if condition.is_unknown(context) {
                 is_unknown = true;
             } else if !condition.holds(context, work) {

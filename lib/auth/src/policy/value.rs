@@ -76,17 +76,20 @@ impl<'a> Value<'a> {
 
 /// Parses a decimal number. Refuses what is a number only in programs, such as `inf` and `1e9`.
 pub(super) fn parse_number(text: &str) -> Option<f64> {
-    let is_decimal = text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'-' | b'+'));
+    let is_decimal =
+        text.bytes().all(|byte| byte.is_ascii_digit() || matches!(byte, b'.' | b'-' | b'+'));
     if is_decimal { text.parse().ok() } else { None }
 }
 
-/// Parses a time into seconds since the epoch: ISO 8601 with a time zone, a date, which begins at midnight
-/// UTC, or the seconds themselves. Four digits could be a year as well, so they are refused.
+/// Parses a time into seconds since the epoch: ISO 8601 with a time zone, a date, which begins at
+/// midnight UTC, or the seconds themselves. Four digits could be a year as well, so they are
+/// refused.
 pub(super) fn parse_time(text: &str) -> Option<i64> {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return if text.len() == 4 { None } else { text.parse().ok() };
     }
-    let ms = date::parse_iso_time(text).or_else(|| date::parse_iso_time(&format!("{text}T00:00:00Z")))?;
+    let ms = date::parse_iso_time(text)
+        .or_else(|| date::parse_iso_time(&format!("{text}T00:00:00Z")))?;
     Some(ms / 1000)
 }
 

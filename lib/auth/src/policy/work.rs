@@ -1,9 +1,10 @@
 //! Bounds the work of evaluating a policy.
 //!
-//! The work grows with the number of patterns, times the length of the request's texts, times the number of its keys.
-//! Each has a limit, but their product would be seconds. So work is counted in *steps*, each about as costly as looking
-//! at one byte. An evaluation that has no steps left is given up, and its request is denied. Steps are counted and not
-//! time, so that a request gets the same answer on a busy machine.
+//! The work grows with the number of patterns, times the length of the request's texts, times the
+//! number of its keys. Each has a limit, but their product would be seconds. So work is counted in
+//! *steps*, each about as costly as looking at one byte. An evaluation that has no steps left is
+//! given up, and its request is denied. Steps are counted and not time, so that a request gets the
+//! same answer on a busy machine.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -11,8 +12,8 @@ use std::collections::BTreeMap;
 use super::statement::Match;
 use crate::action::Action;
 
-/// Maximum number of steps of one evaluation, which is about a millisecond. It is enough to search the longest key for
-/// as many patterns as a policy may have.
+/// Maximum number of steps of one evaluation, which is about a millisecond. It is enough to search
+/// the longest key for as many patterns as a policy may have.
 const STEPS_MAX: usize = 512 << 10;
 /// Number of steps that each key adds to the limit of a [`Batch`].
 const STEPS_PER_KEY: usize = 64 << 10;
@@ -26,7 +27,8 @@ impl Work {
         self.0.set(self.0.get().saturating_add(steps));
     }
 
-    /// Returns whether the limit is exceeded. From then on, the results of comparisons mean nothing.
+    /// Returns whether the limit is exceeded. From then on, the results of comparisons mean
+    /// nothing.
     pub(super) fn is_exceeded(&self) -> bool {
         self.0.get() > STEPS_MAX
     }
@@ -35,7 +37,8 @@ impl Work {
 /// What the evaluations for the keys of one request share.
 #[derive(Debug)]
 pub(super) struct Batch {
-    /// The results of the conditions that are the same for all keys, by the statement's position and the action.
+    /// The results of the conditions that are the same for all keys, by the statement's position
+    /// and the action.
     pub(super) common: BTreeMap<(usize, Action), Match>,
     /// Number of steps that are left.
     left: usize,
@@ -49,7 +52,8 @@ impl Batch {
         Self { common: BTreeMap::new(), left: 2 * STEPS_MAX + keys * STEPS_PER_KEY, unpaused: 0 }
     }
 
-    /// Counts an evaluation. One that was given up ends the batch, because it may have left wrong results in `common`.
+    /// Counts an evaluation. One that was given up ends the batch, because it may have left wrong
+    /// results in `common`.
     pub(super) fn add(&mut self, work: &Work) {
         self.left = if work.is_exceeded() { 0 } else { self.left.saturating_sub(work.0.get()) };
         self.unpaused += work.0.get();

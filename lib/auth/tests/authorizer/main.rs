@@ -1,7 +1,8 @@
 //! The authorizer and a reference answer generated questions alike.
 //!
-//! 20,000 questions are asked. `QUESTIONS=1000000 cargo test --release -p auth --test authorizer` asks more.
-//! Every operator and every kind of rule must decide a good part of them, or the agreement would mean little.
+//! 20,000 questions are asked. `QUESTIONS=1000000 cargo test --release -p auth --test authorizer`
+//! asks more. Every operator and every kind of rule must decide a good part of them, or the
+//! agreement would mean little.
 
 #![allow(clippy::unwrap_used, reason = "in tests a panic is the report")]
 
@@ -21,8 +22,8 @@ use wire::om::{DataKeyHolder, KeySettings, Retention, RetentionMode};
 
 /// Of 1,000,000 questions, each operator and each kind of rule decides at least this many.
 const DECIDED_MIN: usize = 1_000;
-/// One in four questions is searched for the operators that decide it, because that takes longer than the
-/// answer.
+/// One in four questions is searched for the operators that decide it, because that takes longer
+/// than the answer.
 const SAMPLE: usize = 4;
 /// 2013-05-24T00:00:00Z
 const MIDNIGHT_MS: u64 = 1_369_353_600_000;
@@ -141,11 +142,21 @@ const ARN: &[&str] = &["ArnEquals", "ArnLike", "ArnNotEquals", "ArnNotLike"];
 const ADDRESS: &[&str] = &["IpAddress", "NotIpAddress"];
 const PREFIXES: [&str; 5] = ["", "home/", "home/friend", "Home/", "public"];
 
-/// Condition keys with a part of the names of their actions, their operators, and the texts that statements
-/// compare them with.
+/// Condition keys with a part of the names of their actions, their operators, and the texts that
+/// statements compare them with.
 const CONDITIONS: &[(&str, &str, &[&str], &[&str])] = &[
-    ("s3:prefix", "List", TEXT, &["home/*", "home/", "", "home/${aws:username}", "HOME/", "pub?ic"]),
-    ("aws:Referer", "", TEXT, &["http://a/", "http://*", "HTTP://A/", "http://b/?", "http://b/${?}"]),
+    (
+        "s3:prefix",
+        "List",
+        TEXT,
+        &["home/*", "home/", "", "home/${aws:username}", "HOME/", "pub?ic"],
+    ),
+    (
+        "aws:Referer",
+        "",
+        TEXT,
+        &["http://a/", "http://*", "HTTP://A/", "http://b/?", "http://b/${?}"],
+    ),
     (
         "aws:username",
         "",
@@ -158,7 +169,12 @@ const CONDITIONS: &[(&str, &str, &[&str], &[&str])] = &[
     ("s3:x-amz-acl", "Put", TEXT, &["private", "public*", "PRIVATE"]),
     ("s3:x-amz-copy-source", "PutObject", TEXT, &["source/a b", "source/*", "?ource/c"]),
     ("s3:x-amz-server-side-encryption", "PutObject", TEXT, &["AES256", "aws:kms", "AES*"]),
-    ("s3:ExistingObjectTag/team", "Object", TEXT, &["red", "b*", "${s3:ExistingObjectTag/Owner}", "RED"]),
+    (
+        "s3:ExistingObjectTag/team",
+        "Object",
+        TEXT,
+        &["red", "b*", "${s3:ExistingObjectTag/Owner}", "RED"],
+    ),
     ("s3:RequestObjectTag/Project", "PutObject", TEXT, &["x", "?", "Y"]),
     ("s3:RequestObjectTagKeys", "PutObject", TEXT, &["Project", "team", "T*", "project"]),
     ("s3:max-keys", "List", NUMERIC, &["10", "1000", "100.5"]),
@@ -167,7 +183,12 @@ const CONDITIONS: &[(&str, &str, &[&str], &[&str])] = &[
     ("aws:EpochTime", "", DATE, &["1369353600", "2013-05-25T00:00:00Z"]),
     ("aws:CurrentTime", "", DATE, &["1369440000", "2013-05-24T00:00:00Z"]),
     ("aws:SecureTransport", "", &["Bool"], &["true", "false"]),
-    ("aws:PrincipalArn", "", ARN, &["arn:aws:iam::*:user/*e*", "arn:aws:iam::friend:user/${aws:username}"]),
+    (
+        "aws:PrincipalArn",
+        "",
+        ARN,
+        &["arn:aws:iam::*:user/*e*", "arn:aws:iam::friend:user/${aws:username}"],
+    ),
     ("aws:SourceIp", "", ADDRESS, &["10.0.0.0/8", "192.0.2.7", "192.0.2.0/24", "128.0.0.0/1"]),
 ];
 
@@ -198,7 +219,8 @@ impl Case {
     fn draw(dice: &mut Dice) -> Self {
         let action = loop {
             let action = dice.pick(Action::ALL);
-            // Half of all actions change settings of buckets. They are all alike, so one in ten is enough.
+            // Half of all actions change settings of buckets. They are all alike, so one in ten is
+            // enough.
             let is_about_data = ["Object", "List", "Acl", "Policy", "Multipart"];
             let is_about_data = is_about_data.iter().any(|word| action.name().contains(word));
             if action.scope() != auth::Scope::Service && (is_about_data || dice.percent(10)) {
@@ -207,7 +229,10 @@ impl Case {
         };
         let mut context = Context::new();
         let mut set = |key: &str, values: &[&str]| {
-            context.insert(key.to_lowercase(), values.iter().map(|value| (*value).to_owned()).collect());
+            context.insert(
+                key.to_lowercase(),
+                values.iter().map(|value| (*value).to_owned()).collect(),
+            );
         };
 
         let user = if dice.percent(80) { Some(dice.pick(&USERS)) } else { None };
@@ -277,9 +302,11 @@ impl Case {
         }
 
         let draw_acl = |dice: &mut Dice| -> (TextAcl, Acl) {
-            let drawn: Vec<_> =
-                (0..dice.below(4)).map(|_| (dice.pick(&GRANTEES), dice.pick(&PERMISSIONS))).collect();
-            let grants = drawn.iter().map(|(grantee, (_, permission))| (grantee_of(grantee), *permission));
+            let drawn: Vec<_> = (0..dice.below(4))
+                .map(|_| (dice.pick(&GRANTEES), dice.pick(&PERMISSIONS)))
+                .collect();
+            let grants =
+                drawn.iter().map(|(grantee, (_, permission))| (grantee_of(grantee), *permission));
             let acl = Acl { grants: grants.collect() };
             (drawn.iter().map(|(grantee, (name, _))| (*grantee, *name)).collect(), acl)
         };
@@ -334,10 +361,14 @@ impl Case {
         }
     }
 
-    /// Asks the authorizer. Unless `is_complete`, it does not know the object and what the request sets.
+    /// Asks the authorizer. Unless `is_complete`, it does not know the object and what the request
+    /// sets.
     fn ask(&self, is_complete: bool) -> Verdict {
-        let object =
-            Object { owner: self.object_owner, acl: self.object_acl.as_ref(), tags: &self.object_tags };
+        let object = Object {
+            owner: self.object_owner,
+            acl: self.object_acl.as_ref(),
+            tags: &self.object_tags,
+        };
         let question = Question {
             requester: self.identity.as_ref().map_or(Requester::Anonymous, Requester::User),
             action: self.action,
@@ -353,7 +384,10 @@ impl Case {
             },
             writing: Writing {
                 canned_acl: self.sent.get("s3:x-amz-acl").copied(),
-                copy_source: self.sent.get("s3:x-amz-copy-source").and_then(|source| source.split_once('/')),
+                copy_source: self
+                    .sent
+                    .get("s3:x-amz-copy-source")
+                    .and_then(|source| source.split_once('/')),
                 encryption: self
                     .sent
                     .get("s3:x-amz-server-side-encryption")
@@ -374,7 +408,11 @@ impl Case {
             owner: Some("owner"),
             policy: self.policy.as_ref(),
             acl: Some(&self.acl),
-            ownership: if has_acls { Ownership::ObjectWriter } else { Ownership::BucketOwnerEnforced },
+            ownership: if has_acls {
+                Ownership::ObjectWriter
+            } else {
+                Ownership::BucketOwnerEnforced
+            },
             block: PublicAccessBlock {
                 ignore_public_acls: self.bucket.ignore_public_acls,
                 restrict_public_buckets: self.bucket.restrict_public_buckets,
@@ -389,7 +427,10 @@ impl Case {
         let mut deciding = Vec::new();
         let Some(policy) = &self.bucket.policy else { return deciding };
         let answer = |policy: Value| {
-            reference::decide(&self.request, &Bucket { policy: Some(policy), ..self.bucket.clone() })
+            reference::decide(
+                &self.request,
+                &Bucket { policy: Some(policy), ..self.bucket.clone() },
+            )
         };
         for (position, statement) in policy["Statement"].as_array().unwrap().iter().enumerate() {
             let mut never = policy.clone();
@@ -397,7 +438,10 @@ impl Case {
             let never = answer(never);
             for (operator, _) in statement["Condition"].as_object().into_iter().flatten() {
                 let mut always = policy.clone();
-                always["Statement"][position]["Condition"].as_object_mut().unwrap().remove(operator);
+                always["Statement"][position]["Condition"]
+                    .as_object_mut()
+                    .unwrap()
+                    .remove(operator);
                 if answer(always) != never {
                     deciding.push(operator.clone());
                 }
@@ -416,12 +460,17 @@ fn grantee_of(text: &str) -> Grantee {
     }
 }
 
-fn draw_policy(dice: &mut Dice, action: Action, key: Option<&str>) -> (Option<Value>, Option<Policy>) {
+fn draw_policy(
+    dice: &mut Dice,
+    action: Action,
+    key: Option<&str>,
+) -> (Option<Value>, Option<Policy>) {
     let version = dice.pick(&["2012-10-17", "2012-10-17", "2012-10-17", "2008-10-17"]);
     let with = |statements: Value| json!({ "Version": version, "Statement": statements });
     let parse = |document: &Value| Policy::parse(document.to_string().as_bytes(), "bucket");
     let count = 1 + dice.below(4);
-    // Conditions and resources are drawn without regard to the actions, so many statements are refused.
+    // Conditions and resources are drawn without regard to the actions, so many statements are
+    // refused.
     let mut draw = || loop {
         let statement = draw_statement(dice, action, key);
         match parse(&with(json!([statement]))) {
@@ -439,10 +488,13 @@ fn draw_policy(dice: &mut Dice, action: Action, key: Option<&str>) -> (Option<Va
 
 fn draw_statement(dice: &mut Dice, action: Action, key: Option<&str>) -> Value {
     let mut statement = json!({ "Effect": dice.pick(&["Allow", "Deny", "Deny"]) });
-    let principals = ["*", "owner", "friend", "arn:aws:iam::writer:root", "arn:aws:iam::friend:user/friend"];
+    let principals =
+        ["*", "owner", "friend", "arn:aws:iam::writer:root", "arn:aws:iam::friend:user/friend"];
     let (element, principal) = match dice.below(10) {
         0..5 => ("Principal", json!("*")),
-        5 if statement["Effect"] == "Deny" => ("NotPrincipal", json!({ "AWS": dice.some(&principals[1..]) })),
+        5 if statement["Effect"] == "Deny" => {
+            ("NotPrincipal", json!({ "AWS": dice.some(&principals[1..]) }))
+        }
         6 => ("Principal", json!({ "CanonicalUser": dice.pick(&USERS) })),
         _ => ("Principal", json!({ "AWS": dice.some(&principals) })),
     };
@@ -454,17 +506,27 @@ fn draw_statement(dice: &mut Dice, action: Action, key: Option<&str>) -> Value {
     statement[element] = json!(dice.some(&actions));
 
     let resources = match key {
-        Some(_) => {
-            &["*", "home/*", "home/${aws:username}/?", "*b*", "${aws:PrincipalTag/a, 'home'}/x", "b${*}"][..]
-        }
+        Some(_) => &[
+            "*",
+            "home/*",
+            "home/${aws:username}/?",
+            "*b*",
+            "${aws:PrincipalTag/a, 'home'}/x",
+            "b${*}",
+        ][..],
         None => &["*"][..],
     };
     let element = if dice.percent(10) { "NotResource" } else { "Resource" };
     let mut arns: Vec<String> =
         dice.some(resources).iter().map(|path| format!("arn:aws:s3:::bucket/{path}")).collect();
     arns.extend(
-        dice.pick(&[None, Some("arn:aws:s3:::bucket"), Some("arn:aws:s3:::b*"), Some("arn:aws:s3:::b*")])
-            .map(str::to_owned),
+        dice.pick(&[
+            None,
+            Some("arn:aws:s3:::bucket"),
+            Some("arn:aws:s3:::b*"),
+            Some("arn:aws:s3:::b*"),
+        ])
+        .map(str::to_owned),
     );
     statement[element] = json!(arns);
 
@@ -490,7 +552,8 @@ fn draw_statement(dice: &mut Dice, action: Action, key: Option<&str>) -> Value {
             _ => "",
         };
         let if_exists = if dice.percent(15) { "IfExists" } else { "" };
-        let operator = if is_null { "Null".to_owned() } else { format!("{set}{operator}{if_exists}") };
+        let operator =
+            if is_null { "Null".to_owned() } else { format!("{set}{operator}{if_exists}") };
         statement["Condition"][operator] = json!({ key: wanted });
     }
     statement
@@ -512,7 +575,8 @@ mod slow {
 
     #[test]
     fn the_authorizer_agrees_with_the_reference() {
-        let questions: usize = std::env::var("QUESTIONS").map_or(20_000, |count| count.parse().unwrap());
+        let questions: usize =
+            std::env::var("QUESTIONS").map_or(20_000, |count| count.parse().unwrap());
         let mut dice = Dice(1);
         let mut answers = [0; 3];
         let mut needed_object = 0;
@@ -557,11 +621,14 @@ mod slow {
                 for part in parts.into_iter().filter(|part| operator.contains(part)) {
                     *decided.entry(part.to_owned()).or_default() += SAMPLE;
                 }
-                let plain = operator.rsplit(':').next().unwrap().trim_end_matches("IfExists").to_owned();
+                let plain =
+                    operator.rsplit(':').next().unwrap().trim_end_matches("IfExists").to_owned();
                 *decided.entry(plain).or_default() += SAMPLE;
             }
         }
-        println!("answers: {answers:?}, without the object undecided: {needed_object}\n{decided:#?}");
+        println!(
+            "answers: {answers:?}, without the object undecided: {needed_object}\n{decided:#?}"
+        );
         let [allowed, denied, _] = answers;
         assert!(allowed * 4 >= questions && denied * 4 >= questions, "{answers:?}");
         assert_eq!(decided.len(), 27 + 3 + 11, "a kind of rule never decides: {decided:#?}");

@@ -1,9 +1,10 @@
 //! Decides requests as AWS's documents describe it, for comparison with the authorizer.
 //!
 //! It follows the pages "How Amazon S3 authorizes a request", "Policy evaluation logic", "Condition
-//! operators", "Conditions with multiple context keys or values", "Variables and tags", "Access control list
-//! overview" and "Blocking public access". It reads a policy's JSON again for every question, and everything
-//! is text. It is written for clarity alone and shares no code with the authorizer.
+//! operators", "Conditions with multiple context keys or values", "Variables and tags", "Access
+//! control list overview" and "Blocking public access". It reads a policy's JSON again for every
+//! question, and everything is text. It is written for clarity alone and shares no code with the
+//! authorizer.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,37 +20,49 @@ const AUTHENTICATED_USERS: &str = "http://acs.amazonaws.com/groups/global/Authen
 
 /// What each permission in an ACL allows, on a bucket and on an object.
 const PERMISSIONS: [(&str, &str, &str); 4] = [
-    ("READ", "ListBucket ListBucketVersions ListBucketMultipartUploads", "GetObject GetObjectVersion"),
+    (
+        "READ",
+        "ListBucket ListBucketVersions ListBucketMultipartUploads",
+        "GetObject GetObjectVersion",
+    ),
     ("WRITE", "PutObject DeleteObject", ""),
     ("READ_ACP", "GetBucketAcl", "GetObjectAcl GetObjectVersionAcl"),
     ("WRITE_ACP", "PutBucketAcl", "PutObjectAcl PutObjectVersionAcl"),
 ];
 
-/// The actions for which the Service Authorization Reference lists a key. All others have every action.
+/// The actions for which the Service Authorization Reference lists a key. All others have every
+/// action.
 const KEYS: [(&str, &str); 10] = [
     ("s3:prefix", "ListBucket ListBucketVersions"),
     ("s3:max-keys", "ListBucket ListBucketVersions"),
     (
         "s3:existingobjecttag",
-        "GetObject GetObjectVersion GetObjectAcl GetObjectVersionAcl PutObjectAcl PutObjectVersionAcl \
-         GetObjectAttributes GetObjectVersionAttributes GetObjectTagging PutObjectTagging DeleteObjectTagging \
-         GetObjectVersionTagging PutObjectVersionTagging DeleteObjectVersionTagging",
+        "GetObject GetObjectVersion GetObjectAcl GetObjectVersionAcl PutObjectAcl \
+         PutObjectVersionAcl GetObjectAttributes GetObjectVersionAttributes GetObjectTagging \
+         PutObjectTagging DeleteObjectTagging GetObjectVersionTagging PutObjectVersionTagging \
+         DeleteObjectVersionTagging",
     ),
-    ("s3:requestobjecttag", "PutObject PutObjectTagging PutObjectVersionTagging BypassGovernanceRetention"),
+    (
+        "s3:requestobjecttag",
+        "PutObject PutObjectTagging PutObjectVersionTagging BypassGovernanceRetention",
+    ),
     (
         "s3:requestobjecttagkeys",
         "PutObject PutObjectTagging PutObjectVersionTagging BypassGovernanceRetention",
     ),
-    ("s3:x-amz-acl", "PutObject PutBucketAcl PutObjectAcl PutObjectVersionAcl BypassGovernanceRetention"),
+    (
+        "s3:x-amz-acl",
+        "PutObject PutBucketAcl PutObjectAcl PutObjectVersionAcl BypassGovernanceRetention",
+    ),
     ("s3:x-amz-copy-source", "PutObject BypassGovernanceRetention"),
     ("s3:x-amz-server-side-encryption", "PutObject BypassGovernanceRetention"),
     ("s3:object-lock-remaining-retention-days", "PutObject PutObjectRetention"),
     (
         "s3:versionid",
         "GetObjectVersion GetObjectVersionForReplication GetObjectVersionAcl PutObjectVersionAcl \
-         GetObjectVersionAttributes DeleteObjectVersion GetObjectVersionTorrent GetObjectVersionAnnotation \
-         GetObjectVersionAnnotationForReplication PutObjectVersionAnnotation DeleteObjectVersionAnnotation \
-         ListObjectVersionAnnotations \
+         GetObjectVersionAttributes DeleteObjectVersion GetObjectVersionTorrent \
+         GetObjectVersionAnnotation GetObjectVersionAnnotationForReplication \
+         PutObjectVersionAnnotation DeleteObjectVersionAnnotation ListObjectVersionAnnotations \
          GetObjectVersionTagging PutObjectVersionTagging DeleteObjectVersionTagging",
     ),
 ];
@@ -61,52 +74,62 @@ fn lists(actions: &str, action: &str) -> bool {
 pub(crate) fn decide(request: &Request, bucket: &Bucket) -> Answer {
     let user = request.user.as_deref();
     let statements = || statements(bucket.policy.as_ref());
-    let has_variables = bucket.policy.as_ref().is_some_and(|policy| policy["Version"] == "2012-10-17");
+    let has_variables =
+        bucket.policy.as_ref().is_some_and(|policy| policy["Version"] == "2012-10-17");
     let has_key = |key: &str| {
         let family = key.split('/').next();
         KEYS.iter().all(|(name, actions)| family != Some(name) || lists(actions, &request.action))
     };
-    let context: Context = request.context.clone().into_iter().filter(|(key, _)| has_key(key)).collect();
+    let context: Context =
+        request.context.clone().into_iter().filter(|(key, _)| has_key(key)).collect();
     let expand = |text: &str| expand(text, has_variables.then_some(&context));
-    let some =
-        |effect: &str| statements().any(|s| s["Effect"] == effect && applies(s, request, &context, &expand));
+    let some = |effect: &str| {
+        statements().any(|s| s["Effect"] == effect && applies(s, request, &context, &expand))
+    };
     // The owner can always repair a policy that denies everything.
     let repairs_policy = user == Some(&bucket.owner) && request.action.ends_with("BucketPolicy");
     if some("Deny") && !repairs_policy {
         return Answer::ExplicitlyDenied;
     }
-    // While ACLs are enabled, an object belongs to who wrote it. Then its owner and its ACL give access to
-    // its data and its ACL, and the policy of another bucket owner does not.
+    // While ACLs are enabled, an object belongs to who wrote it. Then its owner and its ACL give
+    // access to its data and its ACL, and the policy of another bucket owner does not.
     let is_about_data = lists(
-        "GetObject GetObjectVersion GetObjectAttributes GetObjectVersionAttributes GetObjectTorrent \
-         GetObjectAcl PutObjectAcl GetObjectVersionAcl PutObjectVersionAcl",
+        "GetObject GetObjectVersion GetObjectAttributes GetObjectVersionAttributes \
+         GetObjectTorrent GetObjectAcl PutObjectAcl GetObjectVersionAcl PutObjectVersionAcl",
         &request.action,
     );
     let has_owner = bucket.are_acls_enabled && is_about_data && !request.object_owner.is_empty();
     let owner = if has_owner { &request.object_owner } else { &bucket.owner };
-    let is_restricted =
-        bucket.restrict_public_buckets && statements().any(|statement| is_public(statement, has_variables));
+    let is_restricted = bucket.restrict_public_buckets
+        && statements().any(|statement| is_public(statement, has_variables));
     // To others these answer 405, whatever the policy says.
-    let is_about_policy = lists("GetBucketPolicy PutBucketPolicy DeleteBucketPolicy", &request.action);
+    let is_about_policy =
+        lists("GetBucketPolicy PutBucketPolicy DeleteBucketPolicy", &request.action);
     let by_policy = *owner == bucket.owner && !is_restricted && !is_about_policy && some("Allow");
     // "By default, the bucket owner and the initiator of the multipart upload are allowed."
     let is_upload = lists("AbortMultipartUpload ListMultipartUploadParts", &request.action);
     let is_initiator = is_upload && user == Some(&request.object_owner);
-    let is_allowed =
-        user == Some(owner) || by_policy || is_initiator || is_granted(request, bucket, is_about_data);
+    let is_allowed = user == Some(owner)
+        || by_policy
+        || is_initiator
+        || is_granted(request, bucket, is_about_data);
     if is_allowed { Answer::Allowed } else { Answer::ImplicitlyDenied }
 }
 
 fn is_granted(request: &Request, bucket: &Bucket, is_about_data: bool) -> bool {
     let user = request.user.as_deref();
     let acl = if is_about_data { &request.object_acl } else { &bucket.acl };
-    let is_public = acl.iter().any(|(grantee, _)| [ALL_USERS, AUTHENTICATED_USERS].contains(&&**grantee));
-    // "For the bucket and object owners of existing objects, also allows deletions of those objects."
+    let is_public =
+        acl.iter().any(|(grantee, _)| [ALL_USERS, AUTHENTICATED_USERS].contains(&&**grantee));
+    // "For the bucket and object owners of existing objects, also allows deletions of those
+    // objects."
     let deletes_others = request.action == "DeleteObject"
         && !request.object_owner.is_empty()
         && user != Some(&request.object_owner);
     let is_grantee = |grantee: &str| {
-        grantee == ALL_USERS || (grantee == AUTHENTICATED_USERS && user.is_some()) || user == Some(grantee)
+        grantee == ALL_USERS
+            || (grantee == AUTHENTICATED_USERS && user.is_some())
+            || user == Some(grantee)
     };
     let allows = |granted: &str| {
         PERMISSIONS.iter().any(|(permission, on_bucket, on_object)| {
@@ -139,11 +162,15 @@ fn applies(statement: &Value, request: &Request, context: &Context, expand: &Exp
         Some(value) => holds(value),
         None => !holds(&statement[format!("Not{name}")]),
     };
-    let is_like = |pattern: &str, text: &str| expand(pattern).is_some_and(|pattern| like(&pattern, text));
+    let is_like =
+        |pattern: &str, text: &str| expand(pattern).is_some_and(|pattern| like(&pattern, text));
     let action = format!("s3:{}", request.action).to_lowercase();
-    let resource = request.key.iter().fold("arn:aws:s3:::bucket".to_owned(), |arn, key| arn + "/" + key);
+    let resource =
+        request.key.iter().fold("arn:aws:s3:::bucket".to_owned(), |arn, key| arn + "/" + key);
     element("Principal", &|principal| is_principal(principal, request.user.as_deref()))
-        && element("Action", &|names| texts(names).iter().any(|name| is_like(&name.to_lowercase(), &action)))
+        && element("Action", &|names| {
+            texts(names).iter().any(|name| is_like(&name.to_lowercase(), &action))
+        })
         && element("Resource", &|arns| texts(arns).iter().any(|arn| is_like(arn, &resource)))
         && statement["Condition"].as_object().into_iter().flatten().all(|(operator, keys)| {
             keys.as_object().unwrap().iter().all(|(key, wanted)| {
@@ -165,7 +192,12 @@ fn is_principal(principal: &Value, user: Option<&str>) -> bool {
 }
 
 /// Whether one line of a `Condition` holds, such as `"StringLike": {"s3:prefix": ["a*", "b*"]}`.
-fn holds(operator: &str, values: Option<&Vec<String>>, wanted: &[String], expand: &Expand<'_>) -> bool {
+fn holds(
+    operator: &str,
+    values: Option<&Vec<String>>,
+    wanted: &[String],
+    expand: &Expand<'_>,
+) -> bool {
     if operator == "Null" {
         return wanted.iter().any(|wanted| (wanted == "true") == values.is_none());
     }
@@ -175,9 +207,11 @@ fn holds(operator: &str, values: Option<&Vec<String>>, wanted: &[String], expand
         None => (operator, false),
     };
     let (positive, is_negated) = (operator.replace("Not", ""), operator.contains("Not"));
-    let fulfils =
-        |value: &String| wanted.iter().any(|wanted| compare(&positive, value, wanted, expand)) != is_negated;
-    // A set operator sees no value "if the key values resolve to a null data set, such as an empty string".
+    let fulfils = |value: &String| {
+        wanted.iter().any(|wanted| compare(&positive, value, wanted, expand)) != is_negated
+    };
+    // A set operator sees no value "if the key values resolve to a null data set, such as an empty
+    // string".
     let mut set_values = values.into_iter().flatten().filter(|value| !value.is_empty());
     match (set, values) {
         ("ForAllValues", _) => set_values.all(fulfils),
@@ -212,9 +246,11 @@ fn compare(operator: &str, value: &str, wanted: &str, expand: &Expand<'_>) -> bo
         "StringLike" => like(&pattern, value),
         "BinaryEquals" => STANDARD.decode(wanted).unwrap() == value.as_bytes(),
         "ArnEquals" | "ArnLike" => {
-            let parts: Vec<&[Symbol]> = pattern.splitn(6, |(character, _)| *character == ':').collect();
+            let parts: Vec<&[Symbol]> =
+                pattern.splitn(6, |(character, _)| *character == ':').collect();
             let values: Vec<&str> = value.splitn(6, ':').collect();
-            parts.len() == values.len() && parts.iter().zip(values).all(|(part, value)| like(part, value))
+            parts.len() == values.len()
+                && parts.iter().zip(values).all(|(part, value)| like(part, value))
         }
         "IpAddress" => {
             let (network, length) = wanted.split_once('/').unwrap_or((wanted, "32"));
@@ -262,7 +298,9 @@ fn like(pattern: &[Symbol], text: &str) -> bool {
     match (pattern.split_first(), first) {
         (None, first) => first.is_none(),
         (Some((('*', true), rest)), None) => like(rest, text),
-        (Some((('*', true), rest)), Some(_)) => like(rest, text) || like(pattern, characters.as_str()),
+        (Some((('*', true), rest)), Some(_)) => {
+            like(rest, text) || like(pattern, characters.as_str())
+        }
         (Some(_), None) => false,
         (Some(((wanted, is_wildcard), rest)), Some(first)) => {
             (*is_wildcard || *wanted == first) && like(rest, characters.as_str())
@@ -276,13 +314,17 @@ fn is_public(statement: &Value, has_variables: bool) -> bool {
         let has_wildcards = operator.contains("Like") || operator.starts_with("Arn");
         !(has_wildcards && text.contains(['*', '?']) || has_variables && text.contains("${"))
     };
-    let is_narrow =
-        |range: &String| range.split_once('/').is_none_or(|(_, length)| length.parse::<u8>().unwrap() >= 8);
+    let is_narrow = |range: &String| {
+        range.split_once('/').is_none_or(|(_, length)| length.parse::<u8>().unwrap() >= 8)
+    };
     let limits = |(operator, keys): (&String, &Value)| {
         let operator = operator.trim_start_matches("ForAnyValue:");
         keys.as_object().unwrap().iter().any(|(key, values)| match (operator, key.as_str()) {
             ("IpAddress", "aws:SourceIp") => texts(values).iter().all(is_narrow),
-            ("StringEquals" | "StringLike" | "StringEqualsIgnoreCase", "aws:userid" | "aws:SourceVpc")
+            (
+                "StringEquals" | "StringLike" | "StringEqualsIgnoreCase",
+                "aws:userid" | "aws:SourceVpc",
+            )
             | ("ArnEquals" | "ArnLike", "aws:PrincipalArn") => {
                 texts(values).iter().all(|text| is_fixed(operator, text))
             }

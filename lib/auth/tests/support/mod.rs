@@ -1,5 +1,5 @@
-//! Code that the tests of this crate share: Amazon's published credentials, request heads, and a signer for
-//! chunked bodies, which shares no code with the decoder under test.
+//! Code that the tests of this crate share: Amazon's published credentials, request heads, and a
+//! signer for chunked bodies, which shares no code with the decoder under test.
 
 #![allow(dead_code, reason = "each test file uses its own part")]
 #![allow(unreachable_pub, reason = "a module of several test programs")]
@@ -33,11 +33,20 @@ pub fn parts(method: &str, uri: &str, headers: &[(&str, &str)]) -> Parts {
 }
 
 /// Parses and verifies a request at `now_ms`, with the key for the scope that it names.
-pub fn authenticate_at(parts: &Parts, now_ms: u64, settings: &Settings) -> Result<Verified, AuthError> {
+pub fn authenticate_at(
+    parts: &Parts,
+    now_ms: u64,
+    settings: &Settings,
+) -> Result<Verified, AuthError> {
     match parse(parts, now_ms, settings)? {
         Presented::V4(presented) => {
-            let key = SigningKey::derive(&secret(), presented.day(), presented.region(), presented.service())
-                .unwrap();
+            let key = SigningKey::derive(
+                &secret(),
+                presented.day(),
+                presented.region(),
+                presented.service(),
+            )
+            .unwrap();
             presented.verify(parts, &key)
         }
         Presented::V2(presented) => presented.verify(parts, &secret(), None),
@@ -52,7 +61,8 @@ pub fn authenticate(parts: &Parts) -> Result<Verified, AuthError> {
 
 pub fn authorization(signed_headers: &str, signature: &str) -> String {
     format!(
-        "AWS4-HMAC-SHA256 Credential={ACCESS_KEY}/{SCOPE},SignedHeaders={signed_headers},Signature={signature}"
+        "AWS4-HMAC-SHA256 \
+         Credential={ACCESS_KEY}/{SCOPE},SignedHeaders={signed_headers},Signature={signature}"
     )
 }
 
@@ -75,18 +85,22 @@ pub fn signing_key() -> Vec<u8> {
 
 /// Signs a canonical request.
 pub fn sign_canonical(canonical_request: &str) -> String {
-    let string_to_sign =
-        format!("AWS4-HMAC-SHA256\n{TIMESTAMP}\n{SCOPE}\n{}", sha256_hex(canonical_request.as_bytes()));
+    let string_to_sign = format!(
+        "AWS4-HMAC-SHA256\n{TIMESTAMP}\n{SCOPE}\n{}",
+        sha256_hex(canonical_request.as_bytes())
+    );
     hex::encode(hmac(&signing_key(), string_to_sign.as_bytes()))
 }
 
 /// Returns a head that is signed in the header. The caller supplies its canonical path and query.
 pub fn signed_head(method: &str, uri: &str, canonical_path: &str, canonical_query: &str) -> Parts {
     let canonical = format!(
-        "{method}\n{canonical_path}\n{canonical_query}\nhost:h\nx-amz-content-sha256:UNSIGNED-PAYLOAD\n\
-         x-amz-date:{TIMESTAMP}\n\nhost;x-amz-content-sha256;x-amz-date\nUNSIGNED-PAYLOAD"
+        "{method}\n{canonical_path}\n{canonical_query}\nhost:h\n\
+         x-amz-content-sha256:UNSIGNED-PAYLOAD\nx-amz-date:{TIMESTAMP}\n\n\
+         host;x-amz-content-sha256;x-amz-date\nUNSIGNED-PAYLOAD"
     );
-    let authorization = authorization("host;x-amz-content-sha256;x-amz-date", &sign_canonical(&canonical));
+    let authorization =
+        authorization("host;x-amz-content-sha256;x-amz-date", &sign_canonical(&canonical));
     let headers = [
         ("host", "h"),
         ("x-amz-content-sha256", "UNSIGNED-PAYLOAD"),
@@ -96,7 +110,8 @@ pub fn signed_head(method: &str, uri: &str, canonical_path: &str, canonical_quer
     parts(method, uri, &headers)
 }
 
-/// Returns a head whose body is chunked in `mode`, and its signature, with which the chain of chunks begins.
+/// Returns a head whose body is chunked in `mode`, and its signature, with which the chain of
+/// chunks begins.
 pub fn chunked_head(mode: &str, decoded_len: u64, trailers: &[&str]) -> (Parts, String) {
     let len = decoded_len.to_string();
     let declared = trailers.join(",");
@@ -140,7 +155,8 @@ impl Framer {
         self.previous.clone()
     }
 
-    /// Adds a chunk. An empty one is the final chunk. Its line end comes from the end of the trailers.
+    /// Adds a chunk. An empty one is the final chunk. Its line end comes from the end of the
+    /// trailers.
     pub fn chunk(&mut self, data: &[u8]) {
         let tail = format!("{EMPTY_SHA256}\n{}", sha256_hex(data));
         self.wire.extend_from_slice(format!("{:x}", data.len()).as_bytes());
@@ -164,7 +180,8 @@ impl Framer {
         if let Some(signature) =
             self.next_signature("AWS4-HMAC-SHA256-TRAILER", &sha256_hex(canonical.as_bytes()))
         {
-            self.wire.extend_from_slice(format!("x-amz-trailer-signature:{signature}\r\n").as_bytes());
+            self.wire
+                .extend_from_slice(format!("x-amz-trailer-signature:{signature}\r\n").as_bytes());
         }
     }
 

@@ -113,7 +113,9 @@ fn group(moods: Vec<Vec<Mood>>) -> Group {
 }
 
 fn listed(peers: &[Arc<FakePeer>]) -> Vec<(HostPort, Arc<dyn OmService>)> {
-    let named = |(place, peer): (usize, &Arc<FakePeer>)| (address(place), peer.clone() as Arc<dyn OmService>);
+    let named = |(place, peer): (usize, &Arc<FakePeer>)| {
+        (address(place), peer.clone() as Arc<dyn OmService>)
+    };
     peers.iter().enumerate().map(named).collect()
 }
 
@@ -179,9 +181,14 @@ async fn lying_hints_lead_to_the_leader_in_the_end() {
 #[tokio::test(start_paused = true)]
 async fn killed_leader_costs_an_election_and_no_failure() {
     let begin = Instant::now();
-    for lost in [Mood::Away, Mood::Swallows { has_effect: false }, Mood::Swallows { has_effect: true }] {
-        let group =
-            group(vec![vec![Mood::Leads(0)], vec![Mood::Follows(Some(0))], vec![Mood::Follows(Some(0))]]);
+    for lost in
+        [Mood::Away, Mood::Swallows { has_effect: false }, Mood::Swallows { has_effect: true }]
+    {
+        let group = group(vec![
+            vec![Mood::Leads(0)],
+            vec![Mood::Follows(Some(0))],
+            vec![Mood::Follows(Some(0))],
+        ]);
         group.release().await.unwrap();
         group.peers[0].set([lost]);
         let second = group.peers[1].clone();
@@ -290,7 +297,8 @@ fn client_behind_a_cut(group: &Group, cut: Vec<usize>) -> Arc<OmClient> {
             }
         }
     };
-    let known = (0..group.peers.len()).map(|place| (address(place), connect(&address(place), Way::Direct)));
+    let known =
+        (0..group.peers.len()).map(|place| (address(place), connect(&address(place), Way::Direct)));
     OmClient::with_connector(known.collect(), Box::new(connect))
 }
 
@@ -370,8 +378,10 @@ async fn leader_is_followed_after_more_replacements_than_peers_are_known() {
             Arc::new(Replaced(place, leader.clone())) as Arc<dyn OmService>
         }
     };
-    let client =
-        OmClient::with_connector(vec![(address(0), connect(&address(0), Way::Direct))], Box::new(connect));
+    let client = OmClient::with_connector(
+        vec![(address(0), connect(&address(0), Way::Direct))],
+        Box::new(connect),
+    );
     for next in 1..=LAST {
         *leader.lock() = next;
         call_om(&*client, release(next as u64)).await.unwrap();
@@ -406,8 +416,8 @@ fn moods() -> impl Strategy<Value = Vec<Mood>> {
 }
 
 proptest! {
-    /// Whatever the peers do, a call without a number takes effect at most once, and only `Unknown` leaves
-    /// open whether it did.
+    /// Whatever the peers do, a call without a number takes effect at most once, and only `Unknown`
+    /// leaves open whether it did.
     #[test]
     fn effects_agree_with_what_the_caller_is_told(
         peers in prop::collection::vec(moods(), 1..4),

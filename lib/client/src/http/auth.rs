@@ -1,4 +1,5 @@
-//! Authentication between nodes. Each call and each answer carries a proof made with the cluster key.
+//! Authentication between nodes. Each call and each answer carries a proof made with the cluster
+//! key.
 //!
 //! ```text
 //!   call    x-ferrozone-cluster: cluster id             x-ferrozone-time:   Unix milliseconds
@@ -10,18 +11,18 @@
 //!           x-ferrozone-mac:     over the call's nonce, the status, the digest and the time
 //! ```
 //!
-//! The digest has its own header so that the receiver can check the proof before it reads the body, and then
-//! check the body against the digest. The digest of a stream covers only the head frame; chunk CRCs and the
-//! end frame protect the rest. The proof in an answer keeps a program without the key from answering on a
-//! node's port.
+//! The digest has its own header so that the receiver can check the proof before it reads the body,
+//! and then check the body against the digest. The digest of a stream covers only the head frame;
+//! chunk CRCs and the end frame protect the rest. The proof in an answer keeps a program without
+//! the key from answering on a node's port.
 //!
 //! Invariants:
-//! * A call is accepted only once. Its nonce is remembered for as long as its time would be accepted. If
-//!   there is no room for more nonces, calls are refused; no nonce is forgotten early.
-//! * A restart forgets the nonces. A call that is replayed after a restart is harmless, because commands are
-//!   idempotent and ids are written once.
-//! * A call that was captured on its way to one node is refused by every other node, because it names its
-//!   receiver.
+//! * A call is accepted only once. Its nonce is remembered for as long as its time would be
+//!   accepted. If there is no room for more nonces, calls are refused; no nonce is forgotten early.
+//! * A restart forgets the nonces. A call that is replayed after a restart is harmless, because
+//!   commands are idempotent and ids are written once.
+//! * A call that was captured on its way to one node is refused by every other node, because it
+//!   names its receiver.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -46,10 +47,11 @@ const DIGEST: &str = "x-ferrozone-digest";
 const MAC: &str = "x-ferrozone-mac";
 const PROTOCOL_HEADER: &str = "x-ferrozone-protocol";
 
-/// The version of the protocol between nodes. Every change that an older node would misunderstand raises it.
+/// The version of the protocol between nodes. Every change that an older node would misunderstand
+/// raises it.
 const PROTOCOL: u32 = 1;
-/// The oldest protocol that this version understands: that of the previous release, so that nodes can be
-/// replaced one by one.
+/// The oldest protocol that this version understands: that of the previous release, so that nodes
+/// can be replaced one by one.
 const PROTOCOL_MIN: u32 = 1;
 
 /// Part of the proof of a call, so that a proof made for another purpose never passes for a call.
@@ -59,11 +61,12 @@ const ANSWER: &str = "ferrozone answer 1";
 /// The same for the message that ends the answer to a stream.
 const RECEIPT: &str = "ferrozone receipt 1";
 
-/// How long a call can be accepted: from `CLOCK_SKEW_MS` before its time until `CLOCK_SKEW_MS` after it.
+/// How long a call can be accepted: from `CLOCK_SKEW_MS` before its time until `CLOCK_SKEW_MS`
+/// after it.
 const WINDOW_MS: u64 = 2 * CLOCK_SKEW_MS;
 
-/// Maximum number of nonces remembered per window. This allows 70,000 calls per second and takes about 80
-/// MiB.
+/// Maximum number of nonces remembered per window. This allows 70,000 calls per second and takes
+/// about 80 MiB.
 const NONCES_MAX: usize = 4 << 20;
 
 /// Minimum time between two log lines about refused calls, in milliseconds.
@@ -84,12 +87,15 @@ pub(crate) enum AuthError {
     #[error("the call carries no valid proof of the cluster key")]
     Missing,
     /// It names another cluster.
-    #[error("the call belongs to another cluster: does the configuration name nodes of two clusters?")]
+    #[error(
+        "the call belongs to another cluster: does the configuration name nodes of two clusters?"
+    )]
     OtherCluster,
     /// The caller's protocol is not supported here.
     #[error(
-        "the caller speaks protocol {theirs}, this node {PROTOCOL_MIN} to {PROTOCOL}: their versions of ferrozone are too far \
-         apart; bring all nodes to one version, one release after the other"
+        "the caller speaks protocol {theirs}, this node {PROTOCOL_MIN} to {PROTOCOL}: their \
+         versions of ferrozone are too far apart; bring all nodes to one version, one release \
+         after the other"
     )]
     OtherProtocol {
         /// The protocol that the caller speaks, or 0 if it does not say.
@@ -103,7 +109,8 @@ pub(crate) enum AuthError {
     OtherReceiver(String),
     /// Its time is too far from this node's clock.
     #[error(
-        "the caller's clock is {} s {} this node's, more than the {} s allowed: set the clocks of both by NTP",
+        "the caller's clock is {} s {} this node's, more than the {} s allowed: set the clocks \
+         of both by NTP",
         .off_ms.unsigned_abs() / 1000, ahead_or_behind(*.off_ms), CLOCK_SKEW_MS / 1000
     )]
     Skewed {
@@ -192,8 +199,8 @@ pub(crate) struct AnswerHead {
     pub(crate) digest: Option<BodyDigest>,
 }
 
-/// Checks the proof of the answer to the call with this `nonce`. Returns None if the answer is not from a
-/// node with the key.
+/// Checks the proof of the answer to the call with this `nonce`. Returns None if the answer is not
+/// from a node with the key.
 pub(crate) fn check_answer(
     key: &ClusterKey,
     nonce: &Nonce,
@@ -206,8 +213,9 @@ pub(crate) fn check_answer(
         None => None,
     };
     let mac = bytes_of(text(headers, MAC))?;
-    let is_proven =
-        answer_parts(nonce, status, digest.as_ref(), time_ms, |parts| key.verify(ANSWER, parts, &mac));
+    let is_proven = answer_parts(nonce, status, digest.as_ref(), time_ms, |parts| {
+        key.verify(ANSWER, parts, &mac)
+    });
     is_proven.then_some(AnswerHead { time_ms, digest })
 }
 
@@ -222,8 +230,8 @@ fn answer_parts<T>(
     act(&[nonce, &status.to_be_bytes(), digest, &time_ms.to_be_bytes()])
 }
 
-/// Returns the proof of the message that ends a streamed answer. The proof in the answer's head does not
-/// cover it.
+/// Returns the proof of the message that ends a streamed answer. The proof in the answer's head
+/// does not cover it.
 pub(crate) fn receipt_mac(key: &ClusterKey, nonce: &Nonce, message: &[u8]) -> [u8; SECRET_BYTES] {
     key.mac(RECEIPT, &[nonce, message])
 }
@@ -242,14 +250,15 @@ pub(crate) fn check_receipt(
 pub struct Verifier {
     key: ClusterKey,
     clock: Arc<dyn Clock>,
-    /// The names by which others call this node. If there are none, the receiver of a call is not checked.
+    /// The names by which others call this node. If there are none, the receiver of a call is not
+    /// checked.
     receivers: Vec<HostPort>,
     seen: Mutex<Seen>,
     warned_ms: AtomicU64,
 }
 
-/// The nonces of the current window and the one before. Only half of each nonce is kept. By chance, a half
-/// repeats once in 10^12 calls.
+/// The nonces of the current window and the one before. Only half of each nonce is kept. By chance,
+/// a half repeats once in 10^12 calls.
 #[derive(Default)]
 struct Seen {
     since_ms: UnixMs,
@@ -269,13 +278,17 @@ impl Verifier {
     }
 
     /// Like [`Self::of_node`], with another clock.
-    pub fn with_clock(key: ClusterKey, receivers: Vec<HostPort>, clock: Arc<dyn Clock>) -> Arc<Self> {
+    pub fn with_clock(
+        key: ClusterKey,
+        receivers: Vec<HostPort>,
+        clock: Arc<dyn Clock>,
+    ) -> Arc<Self> {
         let (seen, warned_ms) = (Mutex::default(), AtomicU64::new(0));
         Arc::new(Self { key, clock, receivers, seen, warned_ms })
     }
 
-    /// Returns the nonce of a call, even if the call is not proven. Refusals carry a proof too, so that a
-    /// node with a wrong clock finds out.
+    /// Returns the nonce of a call, even if the call is not proven. Refusals carry a proof too, so
+    /// that a node with a wrong clock finds out.
     pub(crate) fn nonce(headers: &HeaderMap) -> Option<Nonce> {
         bytes_of(text(headers, NONCE))
     }
@@ -294,15 +307,22 @@ impl Verifier {
         outcome
     }
 
-    fn check(&self, method: &str, path: &str, headers: &HeaderMap) -> Result<BodyDigest, AuthError> {
+    fn check(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> Result<BodyDigest, AuthError> {
         let text = |name: &str| text(headers, name).ok_or(AuthError::Missing);
         if text(CLUSTER)? != self.key.id.to_string() {
             return Err(AuthError::OtherCluster);
         }
-        // This is checked before the proof, whose form may differ in another protocol. Changing this header
-        // gains an attacker nothing.
-        let theirs =
-            headers.get(PROTOCOL_HEADER).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0);
+        // This is checked before the proof, whose form may differ in another protocol. Changing
+        // this header gains an attacker nothing.
+        let theirs = headers
+            .get(PROTOCOL_HEADER)
+            .and_then(|value| value.to_str().ok()?.parse().ok())
+            .unwrap_or(0);
         if !(PROTOCOL_MIN..=PROTOCOL).contains(&theirs) {
             return Err(AuthError::OtherProtocol { theirs });
         }
@@ -311,7 +331,8 @@ impl Verifier {
         let nonce: Nonce = bytes_of(Some(text(NONCE)?)).ok_or(AuthError::Missing)?;
         let digest: BodyDigest = bytes_of(Some(text(DIGEST)?)).ok_or(AuthError::Missing)?;
         let mac = bytes_of(Some(text(MAC)?)).ok_or(AuthError::Missing)?;
-        let head = CallHead { method, path, from, to, digest: &digest, now_ms: time_ms, nonce: &nonce };
+        let head =
+            CallHead { method, path, from, to, digest: &digest, now_ms: time_ms, nonce: &nonce };
         if !head.with_parts(|parts| self.key.verify(CALL, parts, &mac)) {
             return Err(AuthError::Forged);
         }
@@ -327,7 +348,12 @@ impl Verifier {
     }
 
     /// Returns the headers that prove an answer. `digest` is None for a stream.
-    pub(crate) fn prove(&self, nonce: &Nonce, status: u16, digest: Option<&BodyDigest>) -> HeaderMap {
+    pub(crate) fn prove(
+        &self,
+        nonce: &Nonce,
+        status: u16,
+        digest: Option<&BodyDigest>,
+    ) -> HeaderMap {
         let time_ms = self.clock.now_ms();
         let mac = answer_parts(nonce, status, digest, time_ms, |parts| self.key.mac(ANSWER, parts));
         let mut proof = headers([(TIME, time_ms.to_string()), (MAC, hex::encode(mac))]);
@@ -377,14 +403,16 @@ impl std::fmt::Debug for Verifier {
 impl Seen {
     fn insert(&mut self, nonce: &Nonce, now_ms: UnixMs) -> Result<(), AuthError> {
         let nonce = u64::from_le_bytes(nonce[..8].try_into().expect("eight bytes"));
-        // The clock was set back. A window that began in the future would fill up and refuse every call.
+        // The clock was set back. A window that began in the future would fill up and refuse every
+        // call.
         if self.since_ms > now_ms.saturating_add(WINDOW_MS) {
             self.since_ms = now_ms;
         }
 
         let age_ms = now_ms.saturating_sub(self.since_ms);
         if age_ms > WINDOW_MS {
-            // A nonce expires before the window after its own has ended, so one old window is enough.
+            // A nonce expires before the window after its own has ended, so one old window is
+            // enough.
             self.previous = std::mem::take(&mut self.current);
             if age_ms > 2 * WINDOW_MS {
                 self.previous.clear();
@@ -532,7 +560,10 @@ mod tests {
         let text = AuthError::Skewed { off_ms: -45_000 }.to_string();
         assert!(text.contains("45 s behind") && text.contains("NTP"), "{text}");
         let misled = signed(&key(1), "om2:9002", NOW_MS, 4);
-        assert_eq!(refuse(&misled, "POST", "/om/v1"), AuthError::OtherReceiver("om2:9002".to_owned()));
+        assert_eq!(
+            refuse(&misled, "POST", "/om/v1"),
+            AuthError::OtherReceiver("om2:9002".to_owned())
+        );
     }
 
     #[test]
@@ -550,7 +581,10 @@ mod tests {
         bare.remove(DIGEST);
         assert_eq!(check_answer(&key(1), &nonce, 200, &bare), None);
         let streamed = verifier.prove(&nonce, 200, None);
-        assert_eq!(check_answer(&key(1), &nonce, 200, &streamed).map(|head| head.digest), Some(None));
+        assert_eq!(
+            check_answer(&key(1), &nonce, 200, &streamed).map(|head| head.digest),
+            Some(None)
+        );
     }
 
     #[test]

@@ -8,15 +8,15 @@
 //!   ping   POST /block/v1/ping  head()                                 -->  <-- Answer<()>
 //! ```
 //!
-//! A short block of known length takes one round trip. For any other block the caller first waits for the
-//! datanode's `go` (see `upload`). So a container that is full or closing refuses the block before any data
-//! is sent.
+//! A short block of known length takes one round trip. For any other block the caller first waits
+//! for the datanode's `go` (see `upload`). So a container that is full or closing refuses the block
+//! before any data is sent.
 //!
 //! Invariants:
 //! * The receiver of a chunk, caller or datanode, checks it against its CRC.
 //!
-//! Not here: what else a datanode checks (token, ids, lengths), how it stores blocks, whole replicas
-//! (`replica_stream`).
+//! Not here: what else a datanode checks (token, ids, lengths), how it stores blocks, whole
+//! replicas (`replica_stream`).
 
 use std::sync::Arc;
 
@@ -42,7 +42,8 @@ use wire::status::{Failure, Status};
 use super::auth::Verifier;
 use super::exchange::Exchange;
 use super::frame::{
-    FrameReader, MESSAGE_BYTES_MAX, decode_message, encode_end, encode_error, encode_head, encode_run_head,
+    FrameReader, MESSAGE_BYTES_MAX, decode_message, encode_end, encode_error, encode_head,
+    encode_run_head,
 };
 use super::replica_stream::{pieces_of, replica_of};
 use super::rpc::{decode_outcome, encode_outcome, only_failure};
@@ -76,26 +77,35 @@ impl DatanodeStub {
     /// Fails if the datanode has no address, because it serves only its own process.
     pub fn connect(transport: Arc<Transport>, datanode: &DatanodeAddress) -> Result<Self, Failure> {
         let peer = datanode.address.clone().ok_or_else(|| {
-            Failure::new(Status::Retry, format!("datanode {} has no address to be reached at", datanode.id))
+            Failure::new(
+                Status::Retry,
+                format!("datanode {} has no address to be reached at", datanode.id),
+            )
         })?;
         Ok(Self::new(transport, peer))
     }
 
-    /// Sends a request and returns the streamed answer. Reads have no effect, so any failed one may be tried
-    /// again.
+    /// Sends a request and returns the streamed answer. Reads have no effect, so any failed one may
+    /// be tried again.
     async fn ask(&self, path: &str, message: Bytes) -> Result<Reply, Failure> {
         let body = whole(encode_head(&message));
         let digest = body_digest(&message);
         let sent = self.transport.send(&self.peer, Method::POST, path, &digest, body);
-        let reply = timeout(READ_IDLE_DEADLINE, sent).await.map_err(|_| self.late()).and_then(|sent| sent);
+        let reply =
+            timeout(READ_IDLE_DEADLINE, sent).await.map_err(|_| self.late()).and_then(|sent| sent);
         reply.map_err(|failure| match failure.status {
             Status::Unknown => Failure { status: Status::Retry, ..failure },
             _ => failure,
         })
     }
 
-    /// Writes a short block in one round trip. Its data is not copied: the writers of all replicas share it.
-    async fn write_at_once(&self, request: WriteBlock, runs: Vec<ChunkRun>) -> Result<BlockReceipt, Failure> {
+    /// Writes a short block in one round trip. Its data is not copied: the writers of all replicas
+    /// share it.
+    async fn write_at_once(
+        &self,
+        request: WriteBlock,
+        runs: Vec<ChunkRun>,
+    ) -> Result<BlockReceipt, Failure> {
         let message = request.encode();
         let mut body = vec![encode_head(&message)];
         let mut length = 0;
@@ -107,7 +117,8 @@ impl DatanodeStub {
         let digest = body_digest(&message);
         let exchange = async {
             let body = in_parts(body);
-            let reply = self.transport.send(&self.peer, Method::PUT, WRITE_PATH, &digest, body).await?;
+            let reply =
+                self.transport.send(&self.peer, Method::PUT, WRITE_PATH, &digest, body).await?;
             reply.collect(MESSAGE_BYTES_MAX).await
         };
         let bytes = timeout(WRITE_DEADLINE, exchange).await.map_err(|_| self.late())??;
@@ -121,7 +132,11 @@ impl DatanodeStub {
 
 #[async_trait]
 impl DatanodeService for DatanodeStub {
-    async fn write_block(&self, request: WriteBlock, mut body: ChunkStream) -> Result<BlockReceipt, Failure> {
+    async fn write_block(
+        &self,
+        request: WriteBlock,
+        mut body: ChunkStream,
+    ) -> Result<BlockReceipt, Failure> {
         if is_short(&request) {
             let (mut runs, mut bytes) = (Vec::new(), 0);
             while let Some(run) = body.next().await {
@@ -143,7 +158,11 @@ impl DatanodeService for DatanodeStub {
         self.transport.upload(target, request.encode().into(), body).await
     }
 
-    async fn write_small_block(&self, request: WriteBlock, body: ChunkRun) -> Result<BlockReceipt, Failure> {
+    async fn write_small_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkRun,
+    ) -> Result<BlockReceipt, Failure> {
         let runs = if body.data.is_empty() { Vec::new() } else { vec![body] };
         self.write_at_once(request, runs).await
     }
@@ -182,9 +201,12 @@ fn too_long() -> Failure {
     Failure::new(Status::Invalid, "a block is longer than announced")
 }
 
-/// Receives a short block as one run. Most blocks arrive as one run already, which is returned without a
-/// copy.
-async fn read_short(length: u64, frames: &mut FrameReader<BodyDataStream>) -> Result<ChunkRun, Failure> {
+/// Receives a short block as one run. Most blocks arrive as one run already, which is returned
+/// without a copy.
+async fn read_short(
+    length: u64,
+    frames: &mut FrameReader<BodyDataStream>,
+) -> Result<ChunkRun, Failure> {
     let mut next = async || next_run(frames, BODY_IDLE_DEADLINE, Status::Retry).await;
     let Some(first) = next().await? else {
         return Ok(ChunkRun { data: Bytes::new(), crcs: Vec::new() });
@@ -199,7 +221,10 @@ async fn read_short(length: u64, frames: &mut FrameReader<BodyDataStream>) -> Re
             return Err(too_long());
         }
         if !data.len().is_multiple_of(CHUNK_BYTES) {
-            return Err(Failure::new(Status::Invalid, "only the last chunk of a block may be short"));
+            return Err(Failure::new(
+                Status::Invalid,
+                "only the last chunk of a block may be short",
+            ));
         }
         data.extend_from_slice(&run.data);
         crcs.extend(run.crcs);
@@ -300,7 +325,8 @@ async fn receive_question<Q: Message>(
     request: Request<Body>,
 ) -> Result<(Exchange, Q), Response> {
     let (exchange, head, mut frames) = Exchange::receive_head(verifier, request).await?;
-    // Nothing follows the head, but the connection stays usable only if the request is read to its end.
+    // Nothing follows the head, but the connection stays usable only if the request is read to its
+    // end.
     let _ = timeout(DRAIN_DEADLINE, frames.drain(MESSAGE_BYTES_MAX)).await;
     match decode_message(&head) {
         Ok(question) => Ok((exchange, question)),

@@ -1,7 +1,8 @@
 //! Connections to peers: looks up names, opens TCP connections and adds TLS.
 //!
-//! Only one task at a time looks up a name, and the result is remembered for a moment. Looking up a dead host
-//! may block a thread for ten seconds, and otherwise every call would start another look-up.
+//! Only one task at a time looks up a name, and the result is remembered for a moment. Looking up a
+//! dead host may block a thread for ten seconds, and otherwise every call would start another
+//! look-up.
 //!
 //! Not here: pooling (hyper-util), what is sent (`transport`).
 
@@ -25,19 +26,20 @@ use tower::Service;
 use super::CONNECT_DEADLINE;
 use super::tls::{Stream, Tls};
 
-/// How long the addresses of a name are used without asking again. Docker containers get new addresses when
-/// they are recreated.
+/// How long the addresses of a name are used without asking again. Docker containers get new
+/// addresses when they are recreated.
 const ADDRESSES_FRESH: Duration = Duration::from_secs(2);
 /// Maximum number of remembered names. This is more than a cluster has nodes.
 const NAMES_MAX: usize = 4096;
-/// How long a connection may be silent before it is probed. Without probes, one to a dead host would wait
-/// forever.
+/// How long a connection may be silent before it is probed. Without probes, one to a dead host
+/// would wait forever.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// The time between further probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 /// After this many unanswered probes the connection counts as broken.
 const KEEPALIVE_RETRIES: u32 = 3;
-/// How long the peer's kernel may take to acknowledge sent data before the connection counts as broken.
+/// How long the peer's kernel may take to acknowledge sent data before the connection counts as
+/// broken.
 const UNACKNOWLEDGED_DEADLINE: Duration = Duration::from_secs(10);
 
 /// A boxed future, as `tower` requires.
@@ -80,7 +82,8 @@ impl Service<Uri> for Connector {
         Box::pin(async move {
             let stream = made.await.map_err(io::Error::other)?.into_inner();
             let Some(tls) = tls else { return Ok(PeerStream(TokioIo::new(Stream::Plain(stream)))) };
-            let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(&host);
+            let host =
+                host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(&host);
             Ok(PeerStream(TokioIo::new(tls.connect(host, stream).await?)))
         })
     }
@@ -106,7 +109,11 @@ impl hyper::rt::Read for PeerStream {
 }
 
 impl hyper::rt::Write for PeerStream {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().0).poll_write(context, data)
     }
 
@@ -141,8 +148,8 @@ pub(crate) struct Resolver {
 #[derive(Default)]
 struct Found {
     at: Option<Instant>,
-    /// Addresses without a port. They are kept if a later look-up fails, since the name server may just be
-    /// down too.
+    /// Addresses without a port. They are kept if a later look-up fails, since the name server may
+    /// just be down too.
     addresses: Vec<SocketAddr>,
     /// Why there are no addresses.
     failure: String,
@@ -183,13 +190,13 @@ impl Service<Name> for Resolver {
             if found.at.is_some_and(|at| at.elapsed() < ADDRESSES_FRESH) {
                 return found.answer();
             }
-            // This needs its own task, which holds the lock. If a caller gave up, another look-up would start
-            // otherwise.
+            // This needs its own task, which holds the lock. If a caller gave up, another look-up
+            // would start otherwise.
             let looked_up = task::spawn(async move {
                 match tokio::net::lookup_host((name.as_str(), 0)).await {
                     Ok(addresses) => found.addresses = addresses.collect(),
-                    // A failure is remembered too. Otherwise the callers that wait would all ask again, one
-                    // after the other.
+                    // A failure is remembered too. Otherwise the callers that wait would all ask
+                    // again, one after the other.
                     Err(error) => found.failure = format!("{name} is not known: {error}"),
                 }
                 found.at = Some(Instant::now());
@@ -211,7 +218,9 @@ mod tests {
         let mut resolver = Resolver::default();
         let name = || Name::from_str("localhost").unwrap();
         let (first, second) = tokio::join!(resolver.clone().call(name()), resolver.call(name()));
-        assert!(first.unwrap().next().unwrap().ip().is_loopback() && second.unwrap().next().is_some());
+        assert!(
+            first.unwrap().next().unwrap().ip().is_loopback() && second.unwrap().next().is_some()
+        );
         let found = resolver.entry("localhost");
         let asked = found.lock().await.at;
         assert!(asked.is_some() && resolver.call(name()).await.is_ok());
@@ -221,8 +230,11 @@ mod tests {
     #[tokio::test]
     async fn unknown_name_is_remembered_and_named() {
         let mut resolver = Resolver::default();
-        let failed =
-            Found { at: Some(Instant::now()), failure: "om9 is not known".to_owned(), ..Found::default() };
+        let failed = Found {
+            at: Some(Instant::now()),
+            failure: "om9 is not known".to_owned(),
+            ..Found::default()
+        };
         *resolver.entry("om9").lock().await = failed;
         let error = resolver.call(Name::from_str("om9").unwrap()).await.unwrap_err();
         assert!(error.to_string().contains("om9"));

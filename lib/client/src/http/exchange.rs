@@ -38,8 +38,8 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Authenticates a call and reads its body of at most `bytes_max` bytes. `Err` holds the answer to a
-    /// refused call.
+    /// Authenticates a call and reads its body of at most `bytes_max` bytes. `Err` holds the answer
+    /// to a refused call.
     pub async fn receive(
         verifier: &Arc<Verifier>,
         request: Request<Body>,
@@ -95,8 +95,10 @@ impl Exchange {
         let bytes = if encoded.len() <= RPC_BYTES_MAX {
             encoded
         } else {
-            let message =
-                format!("an answer of {} bytes is over the limit of {RPC_BYTES_MAX}", encoded.len());
+            let message = format!(
+                "an answer of {} bytes is over the limit of {RPC_BYTES_MAX}",
+                encoded.len()
+            );
             encode_outcome::<()>(Err(Failure::new(Status::Internal, message).into()))
         };
         self.answer_bytes(bytes)
@@ -130,7 +132,8 @@ impl Exchange {
     /// Answers with a stream of frames.
     pub(crate) fn stream(&self, pieces: impl Stream<Item = Bytes> + Send + 'static) -> Response {
         let pieces = pieces.filter(|piece| std::future::ready(!piece.is_empty()));
-        (self.proof(StatusCode::OK, None), Body::from_stream(pieces.map(Ok::<_, Infallible>))).into_response()
+        (self.proof(StatusCode::OK, None), Body::from_stream(pieces.map(Ok::<_, Infallible>)))
+            .into_response()
     }
 
     /// Returns the proof of the message that ends a streamed answer.
@@ -161,7 +164,8 @@ async fn read_whole(
         Ok(digest) => digest,
         Err(error) => return Err(Refusal::from(error.clone()).unread(body)),
     };
-    let too_large = || Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, format!("more than {bytes_max} bytes"));
+    let too_large =
+        || Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, format!("more than {bytes_max} bytes"));
     if http_body::Body::size_hint(&body).lower() > bytes_max as u64 {
         return Err(too_large().unread(body));
     }
@@ -169,7 +173,10 @@ async fn read_whole(
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(too_large()),
         Ok(Err(error)) => {
-            return Err(Refusal::new(StatusCode::BAD_REQUEST, format!("the body broke off: {error}")));
+            return Err(Refusal::new(
+                StatusCode::BAD_REQUEST,
+                format!("the body broke off: {error}"),
+            ));
         }
         Err(_) => return Err(Refusal::new(StatusCode::REQUEST_TIMEOUT, "the body did not come")),
     };
@@ -190,7 +197,8 @@ async fn read_head(
     let mut frames = FrameReader::new(body.into_data_stream());
     let invalid = |message: String| Refusal::new(StatusCode::BAD_REQUEST, message);
     let frame = timeout(BODY_IDLE_DEADLINE, frames.next()).await;
-    let frame = frame.map_err(|_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "the request did not come"))?;
+    let frame =
+        frame.map_err(|_| Refusal::new(StatusCode::REQUEST_TIMEOUT, "the request did not come"))?;
     let Frame::Head(message) = frame.map_err(|failure| invalid(failure.message))? else {
         return Err(invalid("a stream begins with its head".to_owned()));
     };
@@ -225,9 +233,9 @@ impl From<AuthError> for Refusal {
     fn from(error: AuthError) -> Self {
         let status = match error {
             AuthError::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
-            AuthError::OtherCluster | AuthError::OtherReceiver(_) | AuthError::OtherProtocol { .. } => {
-                StatusCode::FORBIDDEN
-            }
+            AuthError::OtherCluster
+            | AuthError::OtherReceiver(_)
+            | AuthError::OtherProtocol { .. } => StatusCode::FORBIDDEN,
             AuthError::Missing
             | AuthError::Forged
             | AuthError::Skewed { .. }
@@ -238,8 +246,8 @@ impl From<AuthError> for Refusal {
     }
 }
 
-/// Reads the rest of a request after the answer. If the connection were closed with unread bytes, it would be
-/// reset and the answer could be lost.
+/// Reads the rest of a request after the answer. If the connection were closed with unread bytes,
+/// it would be reset and the answer could be lost.
 async fn drain(body: Body) -> Bytes {
     let read = async {
         let mut left = RPC_BYTES_MAX;

@@ -15,7 +15,8 @@
 //! Invariants:
 //! * Lengths are checked before memory is allocated. At most one frame is buffered.
 //! * The receiver refuses a run whose chunks do not match their CRCs.
-//! * A stream that ends without an `end` frame, or whose `end` frame has the wrong byte count, is broken.
+//! * A stream that ends without an `end` frame, or whose `end` frame has the wrong byte count, is
+//!   broken.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt};
@@ -26,11 +27,12 @@ use wire::status::{Failure, Status};
 
 /// Size of a frame's header in bytes.
 const FRAME_HEAD_BYTES: usize = 8;
-/// Maximum size of a message in a frame, in bytes. A token and some ids take 300 bytes, the head of a
-/// snapshot a few thousand.
+/// Maximum size of a message in a frame, in bytes. A token and some ids take 300 bytes, the head of
+/// a snapshot a few thousand.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// Maximum size of a run frame's payload, in bytes.
-const RUN_PAYLOAD_MAX: usize = 4 + 4 * chunk_count(CHUNK_RUN_BYTES_MAX as u64) as usize + CHUNK_RUN_BYTES_MAX;
+const RUN_PAYLOAD_MAX: usize =
+    4 + 4 * chunk_count(CHUNK_RUN_BYTES_MAX as u64) as usize + CHUNK_RUN_BYTES_MAX;
 
 const HEAD: u8 = 1;
 const RUN: u8 = 2;
@@ -47,7 +49,8 @@ const MAC_BYTES: usize = 32;
 /// A received frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Frame {
-    /// The message that a stream begins with. It is still encoded, because its digest is checked first.
+    /// The message that a stream begins with. It is still encoded, because its digest is checked
+    /// first.
     Head(Bytes),
     /// A run of chunks and the CRCs that were sent with them, which have not been checked yet.
     Run(ChunkRun),
@@ -90,7 +93,8 @@ pub(crate) fn encode_block(message: &[u8]) -> Bytes {
     encode_frame(BLOCK, message)
 }
 
-/// Encodes the part of a run frame that comes before the data. The data is sent after it without a copy.
+/// Encodes the part of a run frame that comes before the data. The data is sent after it without a
+/// copy.
 pub(crate) fn encode_run_head(run: &ChunkRun) -> Bytes {
     let payload = 4 + 4 * run.crcs.len() + run.data.len();
     let mut head = BytesMut::with_capacity(FRAME_HEAD_BYTES + 4 + 4 * run.crcs.len());
@@ -159,7 +163,8 @@ where
     /// Reads the next frame. Must not be called any more once [`Self::is_done`].
     pub(crate) async fn next(&mut self) -> Result<Frame, Failure> {
         let outcome = self.read_frame().await;
-        self.is_done = matches!(outcome, Ok(Frame::End | Frame::Error(_) | Frame::Receipt(..)) | Err(_));
+        self.is_done =
+            matches!(outcome, Ok(Frame::End | Frame::Error(_) | Frame::Receipt(..)) | Err(_));
         outcome
     }
 
@@ -224,9 +229,17 @@ where
             match self.body.next().await {
                 Some(Ok(data)) => self.buffer.extend_from_slice(&data),
                 Some(Err(error)) => {
-                    return Err(Failure::new(Status::Retry, format!("a block stream broke off: {error}")));
+                    return Err(Failure::new(
+                        Status::Retry,
+                        format!("a block stream broke off: {error}"),
+                    ));
                 }
-                None => return Err(Failure::new(Status::Retry, "a block stream broke off before its end")),
+                None => {
+                    return Err(Failure::new(
+                        Status::Retry,
+                        "a block stream broke off before its end",
+                    ));
+                }
             }
         }
         Ok(())
@@ -239,7 +252,8 @@ fn decode_run(mut payload: Bytes) -> Result<ChunkRun, Failure> {
     }
     let data_bytes = payload.get_u32_le() as usize;
     let chunks = chunk_count(data_bytes as u64) as usize;
-    let fits = (1..=CHUNK_RUN_BYTES_MAX).contains(&data_bytes) && payload.len() == 4 * chunks + data_bytes;
+    let fits =
+        (1..=CHUNK_RUN_BYTES_MAX).contains(&data_bytes) && payload.len() == 4 * chunks + data_bytes;
     if !fits {
         return Err(malformed("a run whose lengths disagree"));
     }
@@ -265,7 +279,8 @@ mod tests {
         bytes: &[u8],
         step: usize,
     ) -> FrameReader<impl Stream<Item = Result<Bytes, Infallible>> + Unpin> {
-        let pieces: Vec<_> = bytes.chunks(step).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
+        let pieces: Vec<_> =
+            bytes.chunks(step).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
         FrameReader::new(stream::iter(pieces))
     }
 
@@ -304,8 +319,8 @@ mod tests {
     #[tokio::test]
     async fn lies_about_lengths_are_refused() {
         let (_, bytes) = sample();
-        // An unknown kind, a reserved byte that is set, a payload that is too long, a changed data length, a
-        // wrong end.
+        // An unknown kind, a reserved byte that is set, a payload that is too long, a changed data
+        // length, a wrong end.
         for (at, value) in [(0, 9), (1, 1), (7, 0x7f), (8, 4), (bytes.len() - 8, 6)] {
             let mut changed = bytes.clone();
             changed[at] = value;
@@ -322,7 +337,9 @@ mod tests {
     async fn long_messages_are_cut_at_a_character() {
         let failure = Failure::new(Status::Corrupt, "ü".repeat(MESSAGE_BYTES_MAX));
         let bytes = encode_error(&failure);
-        let Ok(Frame::Error(received)) = reader(&bytes, 100).next().await else { panic!("an error frame") };
+        let Ok(Frame::Error(received)) = reader(&bytes, 100).next().await else {
+            panic!("an error frame")
+        };
         assert_eq!(received.status, Status::Corrupt);
         assert!(failure.message.starts_with(&received.message));
     }

@@ -1,14 +1,14 @@
 //! Limits the connections that have not proven themselves, so that they cannot keep others out.
 //!
-//! Anyone who can reach a port can open connections and send nothing. So a connection waits in the lobby
-//! until its first call with a valid proof. On an internal port the proof is made with the cluster key; on
-//! the S3 port it is a user's signature. A caller with a key needs only a moment for that. When too many
-//! connections wait, the oldest one from the address with the most is closed. A caller with a key has proven
-//! itself long before its turn comes.
+//! Anyone who can reach a port can open connections and send nothing. So a connection waits in the
+//! lobby until its first call with a valid proof. On an internal port the proof is made with the
+//! cluster key; on the S3 port it is a user's signature. A caller with a key needs only a moment
+//! for that. When too many connections wait, the oldest one from the address with the most is
+//! closed. A caller with a key has proven itself long before its turn comes.
 //!
 //! Invariants:
-//! * At most `guests_max` connections wait, at most `per_address_max` of them from one address. Proven
-//!   connections do not count.
+//! * At most `guests_max` connections wait, at most `per_address_max` of them from one address.
+//!   Proven connections do not count.
 //!
 //! Not here: proofs (see `auth`), the accept loop (see `serve`).
 
@@ -21,8 +21,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Number of leading bits that name an IPv6 network. Whoever has one address has the whole network, so it
-/// counts as one.
+/// Number of leading bits that name an IPv6 network. Whoever has one address has the whole network,
+/// so it counts as one.
 const NETWORK_BITS: u32 = 64;
 
 /// The connections that have not proven themselves yet.
@@ -41,7 +41,8 @@ struct Guests {
     next: u64,
 }
 
-/// A connection's place in the lobby. Clones share it, and the last one to be dropped gives it back.
+/// A connection's place in the lobby. Clones share it, and the last one to be dropped gives it
+/// back.
 #[derive(Debug, Clone)]
 pub struct Standing(Arc<Guest>);
 
@@ -55,8 +56,8 @@ struct Guest {
 }
 
 impl Lobby {
-    /// Creates a lobby in which at most `guests_max` connections wait, at most `per_address_max` of them from
-    /// one address.
+    /// Creates a lobby in which at most `guests_max` connections wait, at most `per_address_max` of
+    /// them from one address.
     pub fn new(guests_max: usize, per_address_max: usize) -> Arc<Self> {
         let (guests_max, per_address_max) = (guests_max.max(1), per_address_max.max(1));
         Arc::new(Self { guests_max, per_address_max, guests: Mutex::default() })
@@ -67,7 +68,8 @@ impl Lobby {
         let address = network_of(address);
         let sent_away = Arc::new(Notify::new());
         let mut guests = self.guests.lock();
-        if guests.waiting.get(&address).is_some_and(|waiting| waiting.len() >= self.per_address_max) {
+        if guests.waiting.get(&address).is_some_and(|waiting| waiting.len() >= self.per_address_max)
+        {
             guests.send_away(address);
         } else if guests.count >= self.guests_max {
             guests.make_room();
@@ -90,10 +92,9 @@ impl Lobby {
 impl Guests {
     /// Sends away the oldest connection of the addresses that have the most.
     fn make_room(&mut self) -> bool {
-        let fullest = self
-            .waiting
-            .iter()
-            .max_by_key(|(_, waiting)| (waiting.len(), Reverse(waiting.front().map(|(number, _)| *number))));
+        let fullest = self.waiting.iter().max_by_key(|(_, waiting)| {
+            (waiting.len(), Reverse(waiting.front().map(|(number, _)| *number)))
+        });
         let Some((&address, _)) = fullest else { return false };
         self.send_away(address);
         true
@@ -136,7 +137,8 @@ impl Standing {
         self.0.is_proven.load(Ordering::Acquire)
     }
 
-    /// Resolves when the connection must be closed to make room. Never resolves for a proven connection.
+    /// Resolves when the connection must be closed to make room. Never resolves for a proven
+    /// connection.
     pub async fn sent_away(&self) {
         self.0.sent_away.notified().await;
         if self.is_proven() {
@@ -158,7 +160,9 @@ impl Drop for Guest {
 /// Returns the address that stands for a client: its own, or that of its IPv6 network.
 pub fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6((address.to_bits() >> NETWORK_BITS << NETWORK_BITS).into()),
+        IpAddr::V6(address) => {
+            IpAddr::V6((address.to_bits() >> NETWORK_BITS << NETWORK_BITS).into())
+        }
         address => address,
     }
 }
@@ -185,7 +189,8 @@ mod tests {
         let lobby = Lobby::new(UNPROVEN_MAX, UNPROVEN_PER_ADDRESS_MAX);
         let proven = lobby.enter(address(1));
         proven.prove();
-        let mut waiting: Vec<_> = (0..UNPROVEN_PER_ADDRESS_MAX).map(|_| lobby.enter(address(1))).collect();
+        let mut waiting: Vec<_> =
+            (0..UNPROVEN_PER_ADDRESS_MAX).map(|_| lobby.enter(address(1))).collect();
         assert!(!waiting.iter().any(is_sent_away));
         waiting.push(lobby.enter(address(1)));
         assert!(is_sent_away(&waiting[0]) && !waiting[1..].iter().any(is_sent_away));
@@ -200,7 +205,8 @@ mod tests {
     #[test]
     fn of_all_addresses_the_one_with_the_most_makes_room() {
         let lobby = Lobby::new(UNPROVEN_MAX, UNPROVEN_PER_ADDRESS_MAX);
-        let few: Vec<_> = (0..UNPROVEN_MAX - UNPROVEN_PER_ADDRESS_MAX).map(|_| address(1)).collect();
+        let few: Vec<_> =
+            (0..UNPROVEN_MAX - UNPROVEN_PER_ADDRESS_MAX).map(|_| address(1)).collect();
         let mut all: Vec<_> = few.into_iter().map(|address| lobby.enter(address)).collect();
         all.pop();
         let single = lobby.enter(address(3));

@@ -9,12 +9,13 @@
 //!                    --POST /block/v1/replica-->          <--a whole replica--
 //! ```
 //!
-//! * `auth`: every call and every answer proves that its sender knows the cluster key. `tls`: certificates,
-//!   in addition to that.
+//! * `auth`: every call and every answer proves that its sender knows the cluster key. `tls`:
+//!   certificates, in addition to that.
 //! * `rpc`: calls with one message in each direction. `upload`: streams that a service receives.
-//!   `block_stream`, `replica_stream`: the streams that a datanode receives and sends. `frame`: the frames of
-//!   these streams.
-//! * `transport`, `connect`: the calling side. `exchange`, `serve`, `lobby`, `seats`: the serving side.
+//!   `block_stream`, `replica_stream`: the streams that a datanode receives and sends. `frame`: the
+//!   frames of these streams.
+//! * `transport`, `connect`: the calling side. `exchange`, `serve`, `lobby`, `seats`: the serving
+//!   side.
 //! * `throttle`: limits wrong signatures on the ports of users and operators.
 //!
 //! Invariants:
@@ -22,8 +23,8 @@
 //! * A stream without its end frame is never taken for complete.
 //! * A failure says whether the call may have taken effect. `Retry` means that it has not.
 //!
-//! Not here: what the calls mean (`wire`), who leads (`crate::failover`), what Raft peers send (crate
-//! `peers`).
+//! Not here: what the calls mean (`wire`), who leads (`crate::failover`), what Raft peers send
+//! (crate `peers`).
 
 mod auth;
 mod block_stream;
@@ -47,7 +48,8 @@ pub use block_stream::{DatanodeStub, datanode_router};
 pub use exchange::Exchange;
 pub use lobby::{Lobby, Standing, network_of};
 pub use rpc::{
-    GatewayStub, OmStub, ScmStub, gateway_router, om_relay_router, om_router, scm_relay_router, scm_router,
+    GatewayStub, OmStub, ScmStub, gateway_router, om_relay_router, om_router, scm_relay_router,
+    scm_router,
 };
 pub use seats::Seat;
 pub use serve::{serve, serve_operators};
@@ -79,8 +81,8 @@ pub const PEER_MESSAGES_PATH: &str = "/raft/v1/{group}/messages";
 /// The path at which a member of a Raft group receives a snapshot.
 pub const PEER_SNAPSHOT_PATH: &str = "/raft/v1/{group}/snapshot";
 
-/// Every route of an internal listener, as method and path. Tests call each one without a proof, with a wrong
-/// proof, and twice with the same proof.
+/// Every route of an internal listener, as method and path. Tests call each one without a proof,
+/// with a wrong proof, and twice with the same proof.
 pub const ROUTES: &[(&str, &str)] = &[
     ("POST", OM_PATH),
     ("POST", SCM_PATH),
@@ -95,19 +97,19 @@ pub const ROUTES: &[(&str, &str)] = &[
     ("POST", PEER_SNAPSHOT_PATH),
 ];
 
-/// How long connecting may take before the peer counts as unreachable. A LAN needs a millisecond; a lost SYN
-/// costs one second.
+/// How long connecting may take before the peer counts as unreachable. A LAN needs a millisecond; a
+/// lost SYN costs one second.
 pub const CONNECT_DEADLINE: Duration = Duration::from_secs(2);
-/// How long to wait for the answer to a message. A commit behind a stalled disk takes seconds, and a dead
-/// peer never answers.
+/// How long to wait for the answer to a message. A commit behind a stalled disk takes seconds, and
+/// a dead peer never answers.
 pub const RPC_DEADLINE: Duration = Duration::from_secs(30);
-/// How long a datanode may take to acknowledge a block after its last byte. Its fdatasync is slow under full
-/// load.
+/// How long a datanode may take to acknowledge a block after its last byte. Its fdatasync is slow
+/// under full load.
 pub const WRITE_DEADLINE: Duration = Duration::from_secs(30);
 /// How long to wait for the next run of a block that is being read.
 pub const READ_IDLE_DEADLINE: Duration = Duration::from_secs(30);
-/// How long to wait for more data of a body that is being received. This is longer than a slow S3 client may
-/// pause.
+/// How long to wait for more data of a body that is being received. This is longer than a slow S3
+/// client may pause.
 pub const BODY_IDLE_DEADLINE: Duration = Duration::from_secs(120);
 /// How long the rest of a request is read after an early answer.
 pub const DRAIN_DEADLINE: Duration = Duration::from_secs(10);

@@ -5,10 +5,11 @@
 //! ```
 //!
 //! Invariants:
-//! * The receiver gets the pieces only in the right order: a head, then as many blocks as the head announced,
-//!   each with as many bytes as it announced, then an end. Anything else ends the stream with a failure.
-//! * Every chunk is checked against its CRC before it is passed on. The CRCs of every block are checked
-//!   against its digest before the next block or the end is passed on.
+//! * The receiver gets the pieces only in the right order: a head, then as many blocks as the head
+//!   announced, each with as many bytes as it announced, then an end. Anything else ends the stream
+//!   with a failure.
+//! * Every chunk is checked against its CRC before it is passed on. The CRCs of every block are
+//!   checked against its digest before the next block or the end is passed on.
 //! * A copy is complete only when its end has arrived.
 //!
 //! Not here: storing the copy and reading it back (datanode).
@@ -88,8 +89,8 @@ fn frames_of(piece: ReplicaPiece, total: &mut u64) -> Result<([Bytes; 2], bool),
     })
 }
 
-/// Decodes and checks the pieces of a replica of `container`. Fails at once if the source refuses to send
-/// them.
+/// Decodes and checks the pieces of a replica of `container`. Fails at once if the source refuses
+/// to send them.
 pub(crate) async fn replica_of<S, E>(
     container: ContainerId,
     frames: FrameReader<S>,
@@ -133,7 +134,8 @@ where
             return Ok(None);
         }
         let frame = timeout(READ_IDLE_DEADLINE, self.frames.next()).await;
-        let frame = frame.map_err(|_| Failure::new(Status::Retry, "a replica's stream stands still"))??;
+        let frame =
+            frame.map_err(|_| Failure::new(Status::Retry, "a replica's stream stands still"))??;
         match (frame, self.blocks_left, &mut self.block) {
             (Frame::Error(failure), ..) => Err(failure),
             (Frame::Replica(message), None, _) => {
@@ -149,8 +151,11 @@ where
                     return Err(malformed("a block that is too long"));
                 }
                 self.blocks_left = Some(left - 1);
-                let piece =
-                    ReplicaPiece::Block { local: head.local, length: head.length, digest: head.digest };
+                let piece = ReplicaPiece::Block {
+                    local: head.local,
+                    length: head.length,
+                    digest: head.digest,
+                };
                 self.block = Some(ArrivingBlock { left: head.length, head, crcs: Vec::new() });
                 Ok(Some(piece))
             }
@@ -181,7 +186,10 @@ where
         }
         let id = BlockId { container: self.container, local: block.head.local };
         if BlockDigest::new(id, block.head.length, &block.crcs) != block.head.digest {
-            return Err(Failure::new(Status::Corrupt, format!("block {id} of a replica has another digest")));
+            return Err(Failure::new(
+                Status::Corrupt,
+                format!("block {id} of a replica has another digest"),
+            ));
         }
         Ok(())
     }

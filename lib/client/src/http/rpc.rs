@@ -1,7 +1,7 @@
 //! Calls to OM, SCM and gateways. Request and answer are one MessagePack message each.
 //!
-//! A reply, a rejection and a failure of the service all have status 200 and a typed body. Any other status
-//! means that the call did not reach the service.
+//! A reply, a rejection and a failure of the service all have status 200 and a typed body. Any
+//! other status means that the call did not reach the service.
 //!
 //! Not here: blocks (`block_stream`), who leads (`crate::failover`).
 
@@ -153,7 +153,9 @@ fn scm_route(path: &str, scm: Arc<dyn ScmService>, verifier: Arc<Verifier>) -> R
         request: Request<Body>,
     ) -> Response {
         match Exchange::receive_message(&verifier, request).await {
-            Ok((exchange, request)) => exchange.answer(scm.handle(request).await.map_err(CallError::Failed)),
+            Ok((exchange, request)) => {
+                exchange.answer(scm.handle(request).await.map_err(CallError::Failed))
+            }
             Err(refusal) => refusal,
         }
     }
@@ -194,12 +196,14 @@ async fn exchange(
     request: Vec<u8>,
 ) -> Result<Bytes, Failure> {
     if request.len() > RPC_BYTES_MAX {
-        let message = format!("a request of {} bytes is over the limit of {RPC_BYTES_MAX}", request.len());
+        let message =
+            format!("a request of {} bytes is over the limit of {RPC_BYTES_MAX}", request.len());
         return Err(Failure::new(Status::Invalid, message));
     }
     let exchange = async {
         let digest = body_digest(&request);
-        let response = transport.send(peer, Method::POST, path, &digest, whole(Bytes::from(request))).await?;
+        let response =
+            transport.send(peer, Method::POST, path, &digest, whole(Bytes::from(request))).await?;
         response.collect(RPC_BYTES_MAX).await
     };
     let late = |_| Failure::new(Status::Unknown, format!("no answer from {peer} in time"));
@@ -219,7 +223,8 @@ where
     answer.encode()
 }
 
-/// Decodes the outcome of a call. The call was made, so its outcome is `Unknown` if the bytes make no sense.
+/// Decodes the outcome of a call. The call was made, so its outcome is `Unknown` if the bytes make
+/// no sense.
 pub(crate) fn decode_outcome<T>(peer: &HostPort, bytes: &[u8]) -> Result<T, CallError>
 where
     Answer<T>: Message,

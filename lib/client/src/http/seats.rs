@@ -1,8 +1,10 @@
-//! Limits the proven connections of the operators' port and of the console's, so that no user can take them all.
+//! Limits the proven connections of the operators' port and of the console's, so that no user can
+//! take them all.
 //!
-//! A connection that leaves the lobby takes a seat in the name of its user. When there are too many, the user with the most seats
-//! loses the connection whose last request is the oldest. It does not matter why a connection is held: it may be idle, send its
-//! body slowly, or not read its answer.
+//! A connection that leaves the lobby takes a seat in the name of its user. When there are too
+//! many, the user with the most seats loses the connection whose last request is the oldest. It
+//! does not matter why a connection is held: it may be idle, send its body slowly, or not read its
+//! answer.
 //!
 //! Invariant: a user loses a connection only if no other user has more.
 //!
@@ -20,7 +22,8 @@ use super::lobby::Standing;
 #[derive(Debug)]
 pub(super) struct Seats {
     seats_max: usize,
-    /// The user of each connection and the signal that closes it, in the order of their last requests.
+    /// The user of each connection and the signal that closes it, in the order of their last
+    /// requests.
     taken: Mutex<Vec<(String, Weak<Notify>)>>,
 }
 
@@ -44,7 +47,8 @@ impl Seats {
 }
 
 impl Seat {
-    /// Records that a request has proven to come from `user`, who is charged for the connection from now on.
+    /// Records that a request has proven to come from `user`, who is charged for the connection
+    /// from now on.
     pub fn take(&self, user: &str) {
         self.standing.prove();
         let own = Arc::downgrade(&self.lost);

@@ -1,13 +1,13 @@
 //! The accept loop of an internal listener and of the operators' port, with or without TLS.
 //!
 //! Invariants:
-//! * An internal listener has at most `CONNECTIONS_MAX + UNPROVEN_MAX` connections, the operators' port at
-//!   most `OPERATORS_MAX`. More wait in the kernel's backlog. The limits are lower if the process may open
-//!   only few files.
-//! * The operators' port and the console's always accept another connection, because their lobby and their seats together
-//!   are fewer than their slots.
-//! * A connection between nodes is closed if no proven call comes within `UNPROVEN_DEADLINE`. Any connection
-//!   is closed if it sends no request in time.
+//! * An internal listener has at most `CONNECTIONS_MAX + UNPROVEN_MAX` connections, the operators'
+//!   port at most `OPERATORS_MAX`. More wait in the kernel's backlog. The limits are lower if the
+//!   process may open only few files.
+//! * The operators' port and the console's always accept another connection, because their lobby
+//!   and their seats together are fewer than their slots.
+//! * A connection between nodes is closed if no proven call comes within `UNPROVEN_DEADLINE`. Any
+//!   connection is closed if it sends no request in time.
 //! * Shutdown waits for requests in progress, but not forever.
 //!
 //! Not here: the S3 listener (gateway), who may call (`auth`).
@@ -38,13 +38,16 @@ use super::tls::{Stream, Tls};
 
 /// Maximum number of proven connections of an internal listener when its lobby is full.
 const CONNECTIONS_MAX: usize = 1024;
-/// Maximum number of connections in the lobby of an internal listener. Half of them may come from one
-/// address. That is as many calls as one process makes to another at once (`CALLS_PER_PEER_MAX`).
+/// Maximum number of connections in the lobby of an internal listener. Half of them may come from
+/// one address. That is as many calls as one process makes to another at once
+/// (`CALLS_PER_PEER_MAX`).
 const UNPROVEN_MAX: usize = 1024;
-/// Maximum number of connections of the operators' port, and of the console's. Half are for callers with a proof, and three
-/// eighths for those without. The rest is room for new connections while others are being closed.
+/// Maximum number of connections of the operators' port, and of the console's. Half are for callers
+/// with a proof, and three eighths for those without. The rest is room for new connections while
+/// others are being closed.
 const OPERATORS_MAX: usize = 512;
-/// Maximum size of each buffer of a connection to these two ports in bytes. A client that does not read fills it.
+/// Maximum size of each buffer of a connection to these two ports in bytes. A client that does not
+/// read fills it.
 const OPERATORS_BUFFER_BYTES: usize = 64 << 10;
 /// How long a caller may take until its first proven call, including the TLS handshake.
 const UNPROVEN_DEADLINE: Duration = Duration::from_secs(10);
@@ -67,8 +70,9 @@ enum Callers {
     Operators(Arc<Seats>),
 }
 
-/// Serves calls of other nodes on `listener`, with TLS if `tls` is given. Once `shutdown` resolves, it waits
-/// for requests in progress, up to a deadline. A connection without a proven call waits in the lobby.
+/// Serves calls of other nodes on `listener`, with TLS if `tls` is given. Once `shutdown` resolves,
+/// it waits for requests in progress, up to a deadline. A connection without a proven call waits in
+/// the lobby.
 pub async fn serve(
     listener: TcpListener,
     tls: Option<Arc<Tls>>,
@@ -81,8 +85,8 @@ pub async fn serve(
     serve_in(listener, tls, router, shutdown, slots_max, lobby, Callers::Nodes).await
 }
 
-/// Like [`serve`], for the operators' port. Its callers may have credentials other than the cluster key, or
-/// none. Probes and metrics collectors stay in the lobby, without a deadline.
+/// Like [`serve`], for the operators' port. Its callers may have credentials other than the cluster
+/// key, or none. Probes and metrics collectors stay in the lobby, without a deadline.
 pub async fn serve_operators(
     listener: TcpListener,
     tls: Option<Arc<Tls>>,
@@ -90,11 +94,20 @@ pub async fn serve_operators(
     shutdown: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let slots_max = share(OPERATORS_MAX, 16);
-    // One address may fill the lobby, because it may be a proxy. It is also the first to make room for others.
+    // One address may fill the lobby, because it may be a proxy. It is also the first to make room
+    // for others.
     let guests_max = slots_max / 8 * 3;
     let lobby = Lobby::new(guests_max, guests_max);
-    serve_in(listener, tls, router, shutdown, slots_max, lobby, Callers::Operators(Seats::new(slots_max / 2)))
-        .await
+    serve_in(
+        listener,
+        tls,
+        router,
+        shutdown,
+        slots_max,
+        lobby,
+        Callers::Operators(Seats::new(slots_max / 2)),
+    )
+    .await
 }
 
 async fn serve_in(
@@ -128,7 +141,8 @@ async fn serve_in(
                 };
                 let (tls, router, stop) = (tls.clone(), router.clone(), stop.subscribe());
                 task::spawn(async move {
-                    let serving = serve_connection(stream, tls, router, stop, standing.clone(), seat.clone());
+                    let serving =
+                        serve_connection(stream, tls, router, stop, standing.clone(), seat.clone());
                     tokio::select! {
                         biased;
                         () = serving => {}

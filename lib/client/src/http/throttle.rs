@@ -1,17 +1,19 @@
-//! Limits wrong signatures for each pair of client address and access key, so that nobody can guess a secret quickly.
+//! Limits wrong signatures for each pair of client address and access key, so that nobody can guess
+//! a secret quickly.
 //!
-//! All ports of a process share one [`Throttle`]. The first wrong signature of a pair begins a window. Once the pair has reached
-//! the limit, all its signatures are refused until the window ends, also the right ones. Otherwise the answer would still tell
-//! which guess was right.
+//! All ports of a process share one [`Throttle`]. The first wrong signature of a pair begins a
+//! window. Once the pair has reached the limit, all its signatures are refused until the window
+//! ends, also the right ones. Otherwise the answer would still tell which guess was right.
 //!
 //! Invariants:
-//! * The result of a comparison is counted before the caller can act on it. So neither parallel connections nor a client that
-//!   hangs up get additional guesses.
-//! * No count is dropped before its window ends. When the table is full, new pairs share a fixed number of counters.
+//! * The result of a comparison is counted before the caller can act on it. So neither parallel
+//!   connections nor a client that hangs up get additional guesses.
+//! * No count is dropped before its window ends. When the table is full, new pairs share a fixed
+//!   number of counters.
 //! * While nobody is throttled, a right signature takes no lock and reads no clock.
 //!
-//! Not here: signatures (crate `auth`). Proofs of the cluster key are not throttled. Its 256 random bits cannot be guessed, and a
-//! stranger on a node's host could otherwise cut that node off.
+//! Not here: signatures (crate `auth`). Proofs of the cluster key are not throttled. Its 256 random
+//! bits cannot be guessed, and a stranger on a node's host could otherwise cut that node off.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -25,11 +27,14 @@ use super::lobby::network_of;
 
 /// How long wrong signatures are counted together, in milliseconds.
 const WINDOW_MS: u64 = 60_000;
-/// Maximum number of wrong signatures of a pair in a window. Test suites of S3 send some dozens on purpose.
+/// Maximum number of wrong signatures of a pair in a window. Test suites of S3 send some dozens on
+/// purpose.
 const FAILURES_MAX: u32 = 100;
-/// Number of wrong signatures that a wrong secret in the console counts for. People need fewer attempts than programs.
+/// Number of wrong signatures that a wrong secret in the console counts for. People need fewer
+/// attempts than programs.
 const CONSOLE_WEIGHT: u32 = 10;
-/// Maximum number of pairs with a counter of their own. Access keys that do not exist may take only half of them.
+/// Maximum number of pairs with a counter of their own. Access keys that do not exist may take only
+/// half of them.
 const PAIRS_MAX: usize = 32_768;
 /// Number of counters that further pairs share.
 const SHARED_COUNTERS: u64 = 16_384;
@@ -46,7 +51,8 @@ pub struct Sender {
 /// The refusal of a pair that has sent too many wrong signatures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "too many wrong signatures for this access key came from your address; check the secret and wait a minute"
+    "too many wrong signatures for this access key came from your address; check the secret and \
+     wait a minute"
 )]
 pub struct Throttled {
     /// Seconds until the window ends.
@@ -97,7 +103,11 @@ struct Window {
 
 impl Throttle {
     /// Begins to authenticate a request. Refuses a throttled pair before any work is done for it.
-    pub fn begin<'a>(&'a self, sender: Sender, access_key: &'a str) -> Result<Attempt<'a>, Throttled> {
+    pub fn begin<'a>(
+        &'a self,
+        sender: Sender,
+        access_key: &'a str,
+    ) -> Result<Attempt<'a>, Throttled> {
         let attempt = Attempt { throttle: self, sender, access_key, counted: None };
         attempt.check().map(|()| attempt)
     }
@@ -115,8 +125,9 @@ impl Throttle {
 }
 
 impl Attempt<'_> {
-    /// Records the result of a comparison, and returns it unless the pair is throttled by now. Call it before the next `await`.
-    /// If the signature is compared again with a newer key and is right, the earlier failure is taken back.
+    /// Records the result of a comparison, and returns it unless the pair is throttled by now. Call
+    /// it before the next `await`. If the signature is compared again with a newer key and is
+    /// right, the earlier failure is taken back.
     pub fn record<T, E>(&mut self, compared: Result<T, E>) -> Result<Result<T, E>, Throttled> {
         match (compared.is_ok(), self.counted) {
             (true, None) => self.check()?,
@@ -152,7 +163,8 @@ impl Attempt<'_> {
         })?;
         self.counted = counted;
 
-        // An unknown access key is not logged, because it may be a secret that was typed into the wrong field.
+        // An unknown access key is not logged, because it may be a secret that was typed into the
+        // wrong field.
         if is_last && is_known {
             let address = self.sender.address.map(tracing::field::display);
             tracing::warn!(
@@ -187,15 +199,16 @@ impl Counters {
 
     fn check(&self, pair: u64, now_ms: u64) -> Result<(), Throttled> {
         match self.find(pair) {
-            Some(counter) if counter.failures >= FAILURES_MAX => {
-                Err(Throttled { retry_after_s: counter.window.end_ms.saturating_sub(now_ms).div_ceil(1000) })
-            }
+            Some(counter) if counter.failures >= FAILURES_MAX => Err(Throttled {
+                retry_after_s: counter.window.end_ms.saturating_sub(now_ms).div_ceil(1000),
+            }),
             _ => Ok(()),
         }
     }
 
-    /// Counts a failure and returns its window. An unknown access key has no secret to protect, and anybody can make up any
-    /// number of them. So it is counted only if that takes nothing from the known ones.
+    /// Counts a failure and returns its window. An unknown access key has no secret to protect, and
+    /// anybody can make up any number of them. So it is counted only if that takes nothing from the
+    /// known ones.
     fn count(&mut self, pair: u64, weight: u32, is_known: bool, now_ms: u64) -> Option<Window> {
         let pairs_max = if is_known { PAIRS_MAX } else { PAIRS_MAX / 2 };
         let id = match self.find(pair) {
@@ -220,7 +233,9 @@ impl Counters {
     }
 
     fn refund(&mut self, window: Window, weight: u32) {
-        if let Some(counter) = self.by_id.get_mut(&window.id).filter(|counter| counter.window == window) {
+        if let Some(counter) =
+            self.by_id.get_mut(&window.id).filter(|counter| counter.window == window)
+        {
             counter.failures -= weight;
         }
     }

@@ -1,5 +1,5 @@
-//! TLS for all listeners and for calls between hosts. The certificate files may be replaced while the server
-//! runs.
+//! TLS for all listeners and for calls between hosts. The certificate files may be replaced while
+//! the server runs.
 //!
 //! ```text
 //!   between hosts   certificate + key + the cluster's authority: both sides show a certificate, which
@@ -7,9 +7,9 @@
 //!   S3, operators   certificate + key: whatever the operator's clients trust; TLS 1.2 and 1.3
 //! ```
 //!
-//! The files are checked for changes every few seconds. New certificates apply from the next connection on;
-//! open connections keep the old ones. If the new files are unusable, that is reported once and the old
-//! certificates stay in use.
+//! The files are checked for changes every few seconds. New certificates apply from the next
+//! connection on; open connections keep the old ones. If the new files are unusable, that is
+//! reported once and the old certificates stay in use.
 //!
 //! Invariants:
 //! * A handshake ends within its deadline.
@@ -39,8 +39,8 @@ use tokio_rustls::rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-/// How long a handshake may take. It needs two round trips and some arithmetic, so a slower client is
-/// probably hostile.
+/// How long a handshake may take. It needs two round trips and some arithmetic, so a slower client
+/// is probably hostile.
 pub const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 /// How often the files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -54,8 +54,8 @@ pub struct TlsFiles {
     pub certificate: PathBuf,
     /// The private key of that certificate.
     pub key: PathBuf,
-    /// The authority that must have signed the certificates of peers. If None, clients need no certificate,
-    /// and this node cannot call others.
+    /// The authority that must have signed the certificates of peers. If None, clients need no
+    /// certificate, and this node cannot call others.
     pub authority: Option<PathBuf>,
 }
 
@@ -106,8 +106,8 @@ struct Configs {
     client: Option<Arc<ClientConfig>>,
 }
 
-/// Inode number, time and size of each file that exists. A new file may have the same time and size as the
-/// old one.
+/// Inode number, time and size of each file that exists. A new file may have the same time and size
+/// as the old one.
 type Stamps = Vec<Option<(u64, SystemTime, u64)>>;
 
 impl Tls {
@@ -119,7 +119,8 @@ impl Tls {
         Ok(Arc::new(Self { files, current, stamps }))
     }
 
-    /// Checks the files, and reads them again if they have changed. Returns whether new ones are in use now.
+    /// Checks the files, and reads them again if they have changed. Returns whether new ones are in
+    /// use now.
     pub fn reload(&self) -> Result<bool, TlsError> {
         // The lock is held to the end, so that a slow reload cannot undo a later one.
         let mut known = self.stamps.lock();
@@ -131,8 +132,8 @@ impl Tls {
         Ok(true)
     }
 
-    /// Reads the files again even if they look unchanged, and logs the outcome. An operator may have corrected
-    /// only their permissions.
+    /// Reads the files again even if they look unchanged, and logs the outcome. An operator may
+    /// have corrected only their permissions.
     pub async fn force_reload(self: Arc<Self>) {
         self.stamps.lock().clear();
         reload_and_log(self).await;
@@ -146,15 +147,16 @@ impl Tls {
     /// Makes the TLS handshake with a client.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
         let acceptor = TlsAcceptor::from(self.current.read().server.clone());
-        let stream = timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.map_err(|_| late())??;
+        let stream =
+            timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.map_err(|_| late())??;
         Ok(Stream::Secure(Box::new(TlsStream::Server(stream))))
     }
 
     /// Makes the TLS handshake with the node named `host`.
     pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<Stream> {
         let config = self.current.read().client.clone();
-        let config =
-            config.ok_or_else(|| io::Error::other("no authority is configured to check peers by"))?;
+        let config = config
+            .ok_or_else(|| io::Error::other("no authority is configured to check peers by"))?;
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let shaken = TlsConnector::from(config).connect(name, stream);
         let stream = timeout(HANDSHAKE_DEADLINE, shaken).await.map_err(|_| late())??;
@@ -162,22 +164,24 @@ impl Tls {
     }
 }
 
-/// The authorities that a caller without a certificate trusts. The tools of operators and users are such
-/// callers.
+/// The authorities that a caller without a certificate trusts. The tools of operators and users are
+/// such callers.
 #[derive(Clone)]
 pub struct Trust(Arc<ClientConfig>);
 
 impl Trust {
     /// Trusts certificates that the authorities in a PEM file have signed, and no others.
     pub fn open(authorities: &PathBuf) -> Result<Self, TlsError> {
-        let no_authority = |reason: String| TlsError::NoAuthority { path: authorities.clone(), reason };
+        let no_authority =
+            |reason: String| TlsError::NoAuthority { path: authorities.clone(), reason };
         let mut roots = RootCertStore::empty();
         let (added, refused) = roots.add_parsable_certificates(certificates(authorities)?);
         if added == 0 {
             return Err(no_authority(format!("none of its {refused} certificates can be used")));
         }
         let provider = Arc::new(crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let builder =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| no_authority(error.to_string()))?;
         let mut config = builder.with_root_certificates(roots).with_no_client_auth();
         config.alpn_protocols = vec![ALPN.to_vec()];
@@ -220,7 +224,8 @@ async fn reload_and_log(tls: Arc<Tls>) {
         Ok(Ok(false)) | Err(_) => {}
         Ok(Ok(true)) => tracing::info!(%certificate, "certificates were replaced"),
         Ok(Err(error)) => {
-            let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
+            let cause =
+                std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
             tracing::error!(%error, cause, "new certificates are of no use; the former stay");
         }
     }
@@ -246,7 +251,8 @@ fn load(files: &TlsFiles) -> Result<Configs, TlsError> {
     let unusable = |source| TlsError::Unusable { path: files.certificate.clone(), source };
     let provider = Arc::new(crypto::ring::default_provider());
     let Some(authority) = &files.authority else {
-        let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let builder =
+            ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(unusable)?.with_no_client_auth();
         let mut server = builder.with_single_cert(certificates, key).map_err(unusable)?;
         server.alpn_protocols = vec![ALPN.to_vec()];
@@ -258,11 +264,14 @@ fn load(files: &TlsFiles) -> Result<Configs, TlsError> {
         roots.add(certificate).map_err(|error| no_authority(error.to_string()))?;
     }
     let roots = Arc::new(roots);
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
     let verifier = verifier.map_err(|error| no_authority(error.to_string()))?;
-    let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
+    let builder =
+        ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(unusable)?.with_client_cert_verifier(verifier);
-    let server = builder.with_single_cert(certificates.clone(), key.clone_key()).map_err(unusable)?;
+    let server =
+        builder.with_single_cert(certificates.clone(), key.clone_key()).map_err(unusable)?;
     let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
     let builder = builder.map_err(unusable)?.with_root_certificates(roots);
     let client = builder.with_client_auth_cert(certificates, key).map_err(unusable)?;
@@ -312,10 +321,14 @@ impl Stream {
             CipherSuite::TLS13_CHACHA20_POLY1305_SHA256 => "TLS_CHACHA20_POLY1305_SHA256",
             CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256 => "ECDHE-ECDSA-AES128-GCM-SHA256",
             CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384 => "ECDHE-ECDSA-AES256-GCM-SHA384",
-            CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256 => "ECDHE-ECDSA-CHACHA20-POLY1305",
+            CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256 => {
+                "ECDHE-ECDSA-CHACHA20-POLY1305"
+            }
             CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 => "ECDHE-RSA-AES128-GCM-SHA256",
             CipherSuite::TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384 => "ECDHE-RSA-AES256-GCM-SHA384",
-            CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256 => "ECDHE-RSA-CHACHA20-POLY1305",
+            CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256 => {
+                "ECDHE-RSA-CHACHA20-POLY1305"
+            }
             other => other.as_str()?,
         };
         Some(TlsSession { version, cipher })
@@ -336,7 +349,11 @@ impl AsyncRead for Stream {
 }
 
 impl AsyncWrite for Stream {
-    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_write(context, data),
             Self::Secure(stream) => Pin::new(stream.as_mut()).poll_write(context, data),

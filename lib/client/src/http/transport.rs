@@ -1,5 +1,5 @@
-//! The calling side of a call: pools connections and limits their number, signs calls, checks answers and
-//! classifies failures.
+//! The calling side of a call: pools connections and limits their number, signs calls, checks
+//! answers and classifies failures.
 //!
 //! Invariants:
 //! * A reply without a valid proof is never accepted. The call then fails with `Unknown`.
@@ -40,14 +40,14 @@ use super::rpc::{decode_outcome, only_failure};
 use super::tls::Tls;
 use super::{IDLE_TIMEOUT, PING_PATH, RPC_DEADLINE};
 
-/// Maximum number of calls from this process to one peer that wait for the head of an answer. Further calls
-/// queue.
+/// Maximum number of calls from this process to one peer that wait for the head of an answer.
+/// Further calls queue.
 const CALLS_PER_PEER_MAX: usize = 512;
-/// Maximum number of pings from this process to one peer. They are counted apart, because pings are needed
-/// just when the calls use all their places.
+/// Maximum number of pings from this process to one peer. They are counted apart, because pings are
+/// needed just when the calls use all their places.
 const PINGS_PER_PEER_MAX: usize = 16;
-/// Maximum number of idle connections kept per peer. Each one takes a place at the peer's listener, which all
-/// processes share.
+/// Maximum number of idle connections kept per peer. Each one takes a place at the peer's listener,
+/// which all processes share.
 const IDLE_PER_PEER_MAX: usize = 64;
 /// Maximum number of peers remembered with their limits and clocks.
 const PEERS_MAX: usize = 4096;
@@ -111,11 +111,17 @@ impl Transport {
             .pool_max_idle_per_host(IDLE_PER_PEER_MAX)
             .build(Connector::new(config.tls));
         let node = auth::name_in_header(&config.node);
-        Arc::new(Self { client, key: config.key, node, clock: config.clock, peers: Mutex::default() })
+        Arc::new(Self {
+            client,
+            key: config.key,
+            node,
+            clock: config.clock,
+            peers: Mutex::default(),
+        })
     }
 
-    /// Sends a call and returns when the head of the answer has arrived. `digest` is that of the body or, for
-    /// a stream, of its head frame.
+    /// Sends a call and returns when the head of the answer has arrived. `digest` is that of the
+    /// body or, for a stream, of its head frame.
     pub(crate) async fn send(
         &self,
         peer: &HostPort,
@@ -141,9 +147,11 @@ impl Transport {
                 nonce: &nonce,
             },
         );
-        let uri = Uri::builder().scheme("http").authority(peer.to_string()).path_and_query(path).build();
         let uri =
-            uri.map_err(|error| Failure::new(Status::Internal, format!("no address {peer}: {error}")))?;
+            Uri::builder().scheme("http").authority(peer.to_string()).path_and_query(path).build();
+        let uri = uri.map_err(|error| {
+            Failure::new(Status::Internal, format!("no address {peer}: {error}"))
+        })?;
         let mut request = Request::new(body);
         *request.method_mut() = method;
         *request.uri_mut() = uri;
@@ -166,7 +174,8 @@ impl Transport {
     /// Sends `body` as one message. The service answers only whether it succeeded.
     pub async fn exchange(&self, peer: &HostPort, path: &str, body: Bytes) -> Result<(), Failure> {
         let exchange = async {
-            let reply = self.send(peer, Method::POST, path, &body_digest(&body), whole(body)).await?;
+            let reply =
+                self.send(peer, Method::POST, path, &body_digest(&body), whole(body)).await?;
             reply.collect(MESSAGE_BYTES_MAX).await
         };
         let late = |_| Failure::new(Status::Unknown, format!("no answer from {peer} in time"));
@@ -188,14 +197,15 @@ impl Transport {
             peers.clear();
         }
         let clock_off = crate::metrics::peer_clock_off(peer);
-        let (calls, pings) = (Semaphore::new(CALLS_PER_PEER_MAX), Semaphore::new(PINGS_PER_PEER_MAX));
+        let (calls, pings) =
+            (Semaphore::new(CALLS_PER_PEER_MAX), Semaphore::new(PINGS_PER_PEER_MAX));
         let known = Arc::new(Peer { calls, pings, clock_off, warned_ms: Mutex::new(0) });
         peers.insert(peer.clone(), known.clone());
         known
     }
 
-    /// Compares the peer's clock with this node's, and logs a difference that makes calls fail. The answer
-    /// was given between `sent_ms` and now, so a time in that range counts as no difference.
+    /// Compares the peer's clock with this node's, and logs a difference that makes calls fail. The
+    /// answer was given between `sent_ms` and now, so a time in that range counts as no difference.
     fn compare_clocks(&self, peer: &HostPort, known: &Peer, sent_ms: UnixMs, answered_ms: UnixMs) {
         let now_ms = self.clock.now_ms();
         let off_ms = if answered_ms < sent_ms {
@@ -211,7 +221,8 @@ impl Transport {
         if now_ms.abs_diff(*warned_ms) >= WARN_INTERVAL_MS {
             *warned_ms = now_ms;
             tracing::error!(
-                "clock off: the clock of {peer} is {} s {} this node's; calls are refused beyond {} s: set both by NTP",
+                "clock off: the clock of {peer} is {} s {} this node's; calls are refused beyond \
+                 {} s: set both by NTP",
                 off_ms.unsigned_abs() / 1000,
                 ahead_or_behind(off_ms),
                 CLOCK_SKEW_MS / 1000
@@ -237,8 +248,9 @@ pub(crate) struct Reply {
 impl Reply {
     /// Reads the whole body. The call was made, so if this fails its outcome is `Unknown`.
     pub(crate) async fn collect(self, bytes_max: usize) -> Result<Bytes, Failure> {
-        let broken =
-            |error| Failure::new(Status::Unknown, format!("the answer of {} broke off: {error}", self.peer));
+        let broken = |error| {
+            Failure::new(Status::Unknown, format!("the answer of {} broke off: {error}", self.peer))
+        };
         let bytes = Limited::new(self.body, bytes_max).collect().await.map_err(broken)?.to_bytes();
         if self.digest != Some(body_digest(&bytes)) {
             return Err(unproven(&self.peer));
@@ -257,8 +269,8 @@ pub(crate) fn whole(bytes: Bytes) -> OutBody {
     Full::new(bytes).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// Returns a body that consists of several parts. The parts may be shared with others and are not copied
-/// together.
+/// Returns a body that consists of several parts. The parts may be shared with others and are not
+/// copied together.
 pub(crate) fn in_parts(parts: Vec<Bytes>) -> OutBody {
     let left = parts.iter().map(|part| part.len() as u64).sum();
     Parts { parts: parts.into(), left }.map_err(|never: Infallible| match never {}).boxed_unsync()
@@ -294,7 +306,8 @@ impl Body for Parts {
 
 fn unproven(peer: &HostPort) -> Failure {
     let message = format!(
-        "the answer of {peer} carries no proof of the cluster key: is another program listening there?"
+        "the answer of {peer} carries no proof of the cluster key: is another program listening \
+         there?"
     );
     Failure::new(Status::Unknown, message)
 }
@@ -328,21 +341,23 @@ fn unanswered(peer: &HostPort, error: &hyper_util::client::legacy::Error) -> Fai
     let cause = root_cause(error);
     let mut text = cause.to_string();
     if error.is_connect() && cause.downcast_ref::<io::Error>().is_some_and(is_of_process) {
-        // This process lacks files or memory and could not even connect. A writer must not blame the peer and
-        // exclude its replica.
+        // This process lacks files or memory and could not even connect. A writer must not blame
+        // the peer and exclude its replica.
         status = Status::NotReady;
     }
     if cause.downcast_ref::<rustls::Error>().is_some_and(is_about_certificates) {
         // The handshake failed, so the peer has not seen the call.
         status = Status::Denied;
         text = format!(
-            "{text}; are both certificates from the cluster's authority, for these names, and in date?"
+            "{text}; are both certificates from the cluster's authority, for these names, and in \
+             date?"
         );
     }
     Failure::new(status, format!("no answer from {peer}: {text}"))
 }
 
-/// Returns the failure for a status other than 200. The peer refused the call before it took effect.
+/// Returns the failure for a status other than 200. The peer refused the call before it took
+/// effect.
 async fn refused(
     peer: &HostPort,
     status: StatusCode,
@@ -367,7 +382,9 @@ async fn refused(
 }
 
 /// Returns the innermost error. The outer ones say only that a request failed.
-fn root_cause<'e>(error: &'e (dyn std::error::Error + 'static)) -> &'e (dyn std::error::Error + 'static) {
+fn root_cause<'e>(
+    error: &'e (dyn std::error::Error + 'static),
+) -> &'e (dyn std::error::Error + 'static) {
     let mut cause = error;
     loop {
         // The `source` of an I/O error skips the error that it was made from.

@@ -8,16 +8,16 @@
 //!                    <----------      receipt
 //! ```
 //!
-//! The answer begins before the body has ended, because HTTP/1.1 can send in both directions at once. A
-//! service that fails half way sends its receipt at once. Then it reads on until the caller has seen the
-//! receipt and ended the body. If the service closed the connection with unread bytes, the connection would
-//! be reset and the receipt could be lost.
+//! The answer begins before the body has ended, because HTTP/1.1 can send in both directions at
+//! once. A service that fails half way sends its receipt at once. Then it reads on until the caller
+//! has seen the receipt and ended the body. If the service closed the connection with unread bytes,
+//! the connection would be reset and the receipt could be lost.
 //!
 //! Invariants:
 //! * No run is sent before the service has asked for the first one.
 //! * The service checks every chunk against its CRC when it arrives.
-//! * If the source of a stream fails, the connection breaks. The service then sees no end frame and keeps
-//!   nothing.
+//! * If the source of a stream fails, the connection breaks. The service then sees no end frame and
+//!   keeps nothing.
 //!
 //! Not here: what is streamed (`block_stream`, the crate `peers`).
 
@@ -54,14 +54,15 @@ use super::transport::{BodyError, OutBody, Transport};
 use super::{BODY_IDLE_DEADLINE, DRAIN_DEADLINE, WRITE_DEADLINE};
 use crate::service::{CallError, ChunkStream};
 
-/// Maximum number of pieces of a body between its source and the connection. This is enough to keep both
-/// busy.
+/// Maximum number of pieces of a body between its source and the connection. This is enough to keep
+/// both busy.
 const PIECES_MAX: usize = 4;
-/// Maximum number of bytes to read after a stream was refused. Buffers of both kernels and of this program
-/// may hold that much.
+/// Maximum number of bytes to read after a stream was refused. Buffers of both kernels and of this
+/// program may hold that much.
 const DRAIN_BYTES_MAX: usize = 64 << 20;
 
-/// The frames of a request. The service reads its stream from them, and what it leaves is drained afterwards.
+/// The frames of a request. The service reads its stream from them, and what it leaves is drained
+/// afterwards.
 pub(crate) type SharedFrames = Arc<Mutex<FrameReader<BodyDataStream>>>;
 
 /// Where a stream is sent.
@@ -78,12 +79,17 @@ pub struct Target<'a> {
 }
 
 impl Transport {
-    /// Streams `body` to a service and returns the receipt. `head` is the message before the runs, at most 16
-    /// KiB.
+    /// Streams `body` to a service and returns the receipt. `head` is the message before the runs,
+    /// at most 16 KiB.
     ///
-    /// Dropping the future breaks the stream off. The first run is taken from `body` only after the service
-    /// has accepted the stream. Each further run that is taken shows that data is moving.
-    pub async fn upload<R>(&self, target: Target<'_>, head: Bytes, body: ChunkStream) -> Result<R, Failure>
+    /// Dropping the future breaks the stream off. The first run is taken from `body` only after the
+    /// service has accepted the stream. Each further run that is taken shows that data is moving.
+    pub async fn upload<R>(
+        &self,
+        target: Target<'_>,
+        head: Bytes,
+        body: ChunkStream,
+    ) -> Result<R, Failure>
     where
         Answer<R>: Message,
     {
@@ -92,9 +98,15 @@ impl Transport {
     }
 
     /// Returns the bytes of the receipt's answer.
-    async fn stream(&self, target: Target<'_>, head: Bytes, body: ChunkStream) -> Result<Bytes, Failure> {
+    async fn stream(
+        &self,
+        target: Target<'_>,
+        head: Bytes,
+        body: ChunkStream,
+    ) -> Result<Bytes, Failure> {
         if head.len() > MESSAGE_BYTES_MAX {
-            let message = format!("a stream's head of {} bytes is over {MESSAGE_BYTES_MAX}", head.len());
+            let message =
+                format!("a stream's head of {} bytes is over {MESSAGE_BYTES_MAX}", head.len());
             return Err(Failure::new(Status::Invalid, message));
         }
         let peer = target.peer;
@@ -102,7 +114,8 @@ impl Transport {
         let (pieces, received) = mpsc::channel(PIECES_MAX);
         let digest = body_digest(&head);
         pieces.try_send(Ok(encode_head(&head))).expect("the channel is empty");
-        let sent = self.send(peer, target.method.clone(), target.path, &digest, channel_body(received));
+        let sent =
+            self.send(peer, target.method.clone(), target.path, &digest, channel_body(received));
         let reply = timeout(WRITE_DEADLINE, sent).await.map_err(|_| late())??;
         let nonce = reply.nonce;
         let mut frames = reply.frames();
@@ -114,7 +127,8 @@ impl Transport {
         let feed = Box::pin(feed(body, pieces));
         let receipt = pin!(frames.next());
         let receipt = match select(receipt, feed).await {
-            // The receipt came early. Dropping the feed ends the body, and then the service ends its answer.
+            // The receipt came early. Dropping the feed ends the body, and then the service ends
+            // its answer.
             Either::Left((receipt, feed)) => {
                 drop(feed);
                 receipt
@@ -134,10 +148,13 @@ impl Transport {
         nonce: &Nonce,
         frame: Result<Frame, Failure>,
     ) -> Result<Bytes, Failure> {
-        let unknown =
-            |why: &str| Err(Failure::new(Status::Unknown, format!("{peer} answered a stream {why}")));
+        let unknown = |why: &str| {
+            Err(Failure::new(Status::Unknown, format!("{peer} answered a stream {why}")))
+        };
         match frame {
-            Ok(Frame::Receipt(mac, message)) if self.check_receipt(nonce, &message, &mac) => Ok(message),
+            Ok(Frame::Receipt(mac, message)) if self.check_receipt(nonce, &message, &mac) => {
+                Ok(message)
+            }
             Ok(Frame::Receipt(..)) => unknown("without a proof of the cluster key"),
             Ok(_) => unknown("out of turn"),
             Err(failure) => unknown(&format!("not to its end: {failure}")),
@@ -173,8 +190,8 @@ impl Incoming {
         (self.exchange, self.frames)
     }
 
-    /// Passes the runs to `work`, whose outcome becomes the receipt. The caller sends no run before `work`
-    /// asks for the first one.
+    /// Passes the runs to `work`, whose outcome becomes the receipt. The caller sends no run before
+    /// `work` asks for the first one.
     pub fn take<T, W>(self, work: impl FnOnce(ChunkStream) -> W) -> Response
     where
         T: Send + 'static,
@@ -184,10 +201,11 @@ impl Incoming {
         let Self { exchange, frames } = self;
         let frames = Arc::new(Mutex::new(frames));
         let (pulls, pulled) = oneshot::channel();
-        // This needs its own task. When the connection breaks, the answer is dropped at once, but the service
-        // must still see its stream fail.
+        // This needs its own task. When the connection breaks, the answer is dropped at once, but
+        // the service must still see its stream fail.
         let work = task::spawn(work(Box::pin(body(frames.clone(), pulls))));
-        let taking = Taking { exchange: exchange.clone(), frames, stage: Stage::Begun { work, pulled } };
+        let taking =
+            Taking { exchange: exchange.clone(), frames, stage: Stage::Begun { work, pulled } };
         exchange.stream(stream::unfold(taking, Taking::next))
     }
 }
@@ -222,7 +240,10 @@ where
             Stage::Begun { work, pulled } => match select(work, pulled).await {
                 Either::Left((outcome, _)) => outcome,
                 Either::Right((Ok(()), work)) => {
-                    return Some((encode_go(), Self { exchange, frames, stage: Stage::Going(work) }));
+                    return Some((
+                        encode_go(),
+                        Self { exchange, frames, stage: Stage::Going(work) },
+                    ));
                 }
                 // The service dropped the stream without taking a run.
                 Either::Right((Err(_), work)) => work.await,
@@ -260,8 +281,8 @@ fn body(
     })
 }
 
-/// Reads the next run and checks its CRCs. Returns None at the end frame. A damaged chunk gives a failure
-/// with status `damaged`.
+/// Reads the next run and checks its CRCs. Returns None at the end frame. A damaged chunk gives a
+/// failure with status `damaged`.
 pub(crate) async fn next_run<S, E>(
     frames: &mut FrameReader<S>,
     idle: Duration,
@@ -274,9 +295,10 @@ where
     let frame = timeout(idle, frames.next()).await;
     match frame.map_err(|_| Failure::new(Status::Retry, "a stream stands still"))?? {
         Frame::Run(run) if run.is_intact() => Ok(Some(run)),
-        Frame::Run(_) => {
-            Err(Failure::new(damaged, "a chunk arrived with another checksum than it was sent with"))
-        }
+        Frame::Run(_) => Err(Failure::new(
+            damaged,
+            "a chunk arrived with another checksum than it was sent with",
+        )),
         Frame::End => Ok(None),
         Frame::Error(failure) => Err(failure),
         _ => Err(Failure::new(Status::Invalid, "a stream holds a frame out of turn")),

@@ -1,6 +1,6 @@
-//! An in-memory cluster for tests of writers and readers. Its datanodes can hang, refuse, die and answer
-//! late. Its OM lends blocks and follows SCM's rules for degraded containers. With tokio's paused clock it
-//! takes no real time.
+//! An in-memory cluster for tests of writers and readers. Its datanodes can hang, refuse, die and
+//! answer late. Its OM lends blocks and follows SCM's rules for degraded containers. With tokio's
+//! paused clock it takes no real time.
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses a part of it")]
 
@@ -46,7 +46,8 @@ pub enum Mode {
     Dead,
     /// Takes this many runs, then breaks off.
     DiesAfter(usize),
-    /// Takes this many runs, then refuses the block, because its container has been closing for too long.
+    /// Takes this many runs, then refuses the block, because its container has been closing for too
+    /// long.
     RefusesAfter(usize),
     /// Gives up a body that makes no progress, as a datanode over HTTP does.
     Impatient,
@@ -81,10 +82,9 @@ impl Node {
     }
 
     pub fn has(&self, entry: &BlockEntry) -> bool {
-        self.blocks
-            .lock()
-            .get(&entry.block)
-            .is_some_and(|(data, digest)| *digest == entry.digest && data.len() as u64 == entry.block_length)
+        self.blocks.lock().get(&entry.block).is_some_and(|(data, digest)| {
+            *digest == entry.digest && data.len() as u64 == entry.block_length
+        })
     }
 }
 
@@ -94,7 +94,11 @@ fn dead() -> Failure {
 
 #[async_trait]
 impl DatanodeService for Node {
-    async fn write_block(&self, request: WriteBlock, mut body: ChunkStream) -> Result<BlockReceipt, Failure> {
+    async fn write_block(
+        &self,
+        request: WriteBlock,
+        mut body: ChunkStream,
+    ) -> Result<BlockReceipt, Failure> {
         match self.mode() {
             Mode::Dead => return Err(dead()),
             Mode::Hangs => std::future::pending().await,
@@ -123,15 +127,20 @@ impl DatanodeService for Node {
                 _ => {}
             }
             let run = match self.mode() {
-                Mode::Impatient => tokio::time::timeout(client::http::BODY_IDLE_DEADLINE, body.next())
-                    .await
-                    .map_err(|_| Failure::new(Status::Retry, "a stream stands still"))?,
+                Mode::Impatient => {
+                    tokio::time::timeout(client::http::BODY_IDLE_DEADLINE, body.next())
+                        .await
+                        .map_err(|_| Failure::new(Status::Retry, "a stream stands still"))?
+                }
                 _ => body.next().await,
             };
             let Some(run) = run else { break };
             let run = run?;
             assert!(run.is_intact());
-            assert!(data.len().is_multiple_of(CHUNK_BYTES), "only the last run may end in a short chunk");
+            assert!(
+                data.len().is_multiple_of(CHUNK_BYTES),
+                "only the last run may end in a short chunk"
+            );
             data.extend_from_slice(&run.data);
             crcs.extend(run.crcs);
             runs += 1;
@@ -153,7 +162,11 @@ impl DatanodeService for Node {
         }
     }
 
-    async fn write_small_block(&self, request: WriteBlock, body: ChunkRun) -> Result<BlockReceipt, Failure> {
+    async fn write_small_block(
+        &self,
+        request: WriteBlock,
+        body: ChunkRun,
+    ) -> Result<BlockReceipt, Failure> {
         self.write_block(request, Box::pin(stream::iter([Ok(body)]))).await
     }
 
@@ -179,7 +192,9 @@ impl DatanodeService for Node {
         let data = self.blocks.lock().get(&request.block).map(|(data, _)| data.clone());
         let data = data.ok_or_else(|| Failure::new(Status::NotFound, "no such container"))?;
         let from = request.offset as usize / CHUNK_BYTES * CHUNK_BYTES;
-        let to = ((request.offset + request.length) as usize).next_multiple_of(CHUNK_BYTES).min(data.len());
+        let to = ((request.offset + request.length) as usize)
+            .next_multiple_of(CHUNK_BYTES)
+            .min(data.len());
         let runs: Vec<_> = data[from..to]
             .chunks(2 * CHUNK_BYTES)
             .map(|run| Ok(ChunkRun::new(Bytes::copy_from_slice(run))))
@@ -278,15 +293,21 @@ impl FakeOm {
             live.iter().cycle().skip(first).take(wanted.min(live.len())).copied().collect();
         members.sort();
         let valid = members.iter().copied().collect();
-        state.containers.insert(id, Container { replication, members, valid, is_open: true, used: 0 });
+        state
+            .containers
+            .insert(id, Container { replication, members, valid, is_open: true, used: 0 });
         Some(id)
     }
 
     fn degrade(&self, container: ContainerId, acknowledged: BTreeSet<DatanodeId>) -> Degraded {
         let mut state = self.state.lock();
         let refuses = state.refuses_degrade;
-        let row = state.containers.get_mut(&container).expect("degrade names a container that was lent");
-        assert!(row.replication == Replication::Three && acknowledged.len() >= 2, "nothing to degrade");
+        let row =
+            state.containers.get_mut(&container).expect("degrade names a container that was lent");
+        assert!(
+            row.replication == Replication::Three && acknowledged.len() >= 2,
+            "nothing to degrade"
+        );
         let answer = if refuses {
             Degraded::Refused
         } else if row.is_open {
@@ -315,7 +336,8 @@ impl OmService for FakeOm {
             OmRequest::TakeLoan(request) => {
                 sleep(Duration::from_millis(1)).await;
                 self.state.lock().avoided.extend(&request.avoid);
-                let mut chosen = self.choose(request.replication, &request.avoid, &request.avoid_datanodes);
+                let mut chosen =
+                    self.choose(request.replication, &request.avoid, &request.avoid_datanodes);
                 if chosen.is_none() && !request.avoid_datanodes.is_empty() {
                     sleep(self.patience).await;
                     chosen = self.choose(request.replication, &request.avoid, &[]);
@@ -344,7 +366,8 @@ impl OmService for FakeOm {
                     .iter()
                     .map(|id| DatanodeAddress { id: *id, address: address(id) })
                     .collect();
-                let pipeline = Pipeline { id: PipelineId(id.0), replication: request.replication, members };
+                let pipeline =
+                    Pipeline { id: PipelineId(id.0), replication: request.replication, members };
                 Ok(OmReply::TakeLoan(Loan {
                     id: LoanId(number),
                     container: id,
@@ -379,8 +402,10 @@ impl OmService for FakeOm {
                 if state.lives_no_more {
                     return Err(Failure::new(Status::NotFound, "the block lives no more").into());
                 }
-                let tokens =
-                    request.blocks.into_iter().map(|(block, length)| read_token(block, length, u64::MAX));
+                let tokens = request
+                    .blocks
+                    .into_iter()
+                    .map(|(block, length)| read_token(block, length, u64::MAX));
                 Ok(OmReply::RenewTokens(tokens.collect()))
             }
             other => panic!("unexpected {}", other.name()),
@@ -467,7 +492,8 @@ impl Cluster {
         let nodes = nodes(count);
         let mut addresses = BTreeMap::new();
         for node in &nodes {
-            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback has a port");
+            let listener =
+                tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback has a port");
             addresses.insert(node.id, listener.local_addr().expect("it is bound").into());
             let router = datanode_router(node.clone(), Verifier::new(key.clone()));
             tokio::spawn(serve(listener, None, router, std::future::pending()));
@@ -567,8 +593,8 @@ impl Cluster {
         self.nodes.iter().map(|node| node.id).collect()
     }
 
-    /// Checks that every committed block is whole on every replica that SCM counts as VALID. With replication
-    /// THREE, there must be at least two of those.
+    /// Checks that every committed block is whole on every replica that SCM counts as VALID. With
+    /// replication THREE, there must be at least two of those.
     pub fn check(&self, entries: &[BlockEntry]) {
         let state = self.om.state.lock();
         for entry in entries {
@@ -576,7 +602,12 @@ impl Cluster {
             assert!(!container.valid.is_empty());
             for node in &self.nodes {
                 if container.valid.contains(&node.id) {
-                    assert!(node.has(entry), "{} is VALID and lacks {}: {container:?}", node.id, entry.block);
+                    assert!(
+                        node.has(entry),
+                        "{} is VALID and lacks {}: {container:?}",
+                        node.id,
+                        entry.block
+                    );
                 }
             }
             let least = if container.replication == Replication::Three { 2 } else { 1 };

@@ -1,16 +1,19 @@
 //! How far this replica's clock is off its peers' clocks. Each packet says when it was sent.
 //!
-//! The leader stamps commands with its time. If its clock runs ahead, it drops unfinished uploads and freed blocks too
-//! early. So a leader that is off its peers' median leaves that to be done later, or by another. A packet travels for
-//! milliseconds, while the bound is half a minute.
+//! The leader stamps commands with its time. If its clock runs ahead, it drops unfinished uploads
+//! and freed blocks too early. So a leader that is off its peers' median leaves that to be done
+//! later, or by another. A packet travels for milliseconds, while the bound is half a minute.
 //!
-//! A delayed packet makes its sender's clock look slow, never fast. So the last few packets of a peer are kept, and the
-//! least delayed one counts, which shows its clock furthest ahead. A packet that was sent before one that is already
-//! here is late or repeated, and is ignored. But a clock that was set back stays earlier, and is trusted after a few.
+//! A delayed packet makes its sender's clock look slow, never fast. So the last few packets of a
+//! peer are kept, and the least delayed one counts, which shows its clock furthest ahead. A packet
+//! that was sent before one that is already here is late or repeated, and is ignored. But a clock
+//! that was set back stays earlier, and is trusted after a few.
 //!
 //! Invariants:
-//! * A single peer with a wrong clock has no effect: of two middle values the one nearer to this clock counts.
-//! * A single late packet has no effect: a peer counts once three packets are here, by the least delayed one.
+//! * A single peer with a wrong clock has no effect: of two middle values the one nearer to this
+//!   clock counts.
+//! * A single late packet has no effect: a peer counts once three packets are here, by the least
+//!   delayed one.
 //! * A clock that was just set, or that was not compared with any peer yet, is not trusted.
 //!
 //! Not here: what is left undone (the services' part).
@@ -23,7 +26,8 @@ use super::Driver;
 /// The maximum difference in milliseconds at which this clock is trusted.
 const OFF_MAX_MS: u64 = 30_000;
 
-/// Milliseconds. If the wall clock jumps by more, against the steady one, it was set, and comparisons start anew.
+/// Milliseconds. If the wall clock jumps by more, against the steady one, it was set, and
+/// comparisons start anew.
 const SET_MS: u64 = OFF_MAX_MS / 2;
 
 /// Ticks after which a peer's packet no longer counts.
@@ -33,7 +37,8 @@ const FRESH_TICKS: u64 = 100;
 const SAMPLES_MAX: usize = 8;
 /// The minimum number of packets with which a peer counts.
 const SAMPLES_MIN: usize = 3;
-/// After this many packets in a row that were sent earlier than others before them, the clock was set back.
+/// After this many packets in a row that were sent earlier than others before them, the clock was
+/// set back.
 const EARLIER_MAX: u32 = 8;
 
 /// The clocks of peers, as their packets show them.
@@ -51,7 +56,8 @@ pub(super) struct Clocks {
 /// The last packets of a peer.
 #[derive(Debug, Default)]
 struct Heard {
-    /// By how many ms its clock is ahead of this one, at least, and the tick at which the packet came.
+    /// By how many ms its clock is ahead of this one, at least, and the tick at which the packet
+    /// came.
     samples: VecDeque<(i64, u64)>,
     /// The latest time in its packets.
     sent_ms: u64,
@@ -84,14 +90,16 @@ impl Heard {
 }
 
 impl Clocks {
-    /// Notes a packet that `peer` sent at `sent_ms` by its clock, and that came at `now_ms` by ours. A 0 is ignored.
+    /// Notes a packet that `peer` sent at `sent_ms` by its clock, and that came at `now_ms` by
+    /// ours. A 0 is ignored.
     pub(super) fn note(&mut self, peer: u64, sent_ms: u64, now_ms: u64, tick: u64) {
         if sent_ms != 0 {
             self.peers.entry(peer).or_default().note(sent_ms, now_ms, tick);
         }
     }
 
-    /// Notes how far the wall clock is ahead of the steady one. Discards all comparisons if it was set.
+    /// Notes how far the wall clock is ahead of the steady one. Discards all comparisons if it was
+    /// set.
     fn note_own(&mut self, lead_ms: i64) {
         let before = self.lead_ms.replace(lead_ms).unwrap_or(lead_ms);
         if lead_ms.abs_diff(before) > SET_MS {
@@ -100,7 +108,8 @@ impl Clocks {
         }
     }
 
-    /// Returns whether this clock was compared with a peer's since it was set, or there are no peers.
+    /// Returns whether this clock was compared with a peer's since it was set, or there are no
+    /// peers.
     fn is_compared(&mut self, is_alone: bool) -> bool {
         self.is_compared |= is_alone || self.peers.values().any(|heard| heard.ahead().is_some());
         self.is_compared

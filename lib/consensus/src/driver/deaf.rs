@@ -1,8 +1,9 @@
 //! A leader that gets no answers: it asks the follower that is furthest ahead to lead, at once.
 //!
-//! Without this the group would wait one to two election timeouts for raft's check of the quorum. Then the followers,
-//! which still get the leader's heartbeats, would wait one to two more. Raft lets any voter call an election at any
-//! time (Raft thesis, section 3.10, the message of a leadership transfer), so a mistaken leader costs only an election.
+//! Without this the group would wait one to two election timeouts for raft's check of the quorum.
+//! Then the followers, which still get the leader's heartbeats, would wait one to two more. Raft
+//! lets any voter call an election at any time (Raft thesis, section 3.10, the message of a
+//! leadership transfer), so a mistaken leader costs only an election.
 //!
 //! Not here: requested transfers (see `membership`), giving up leadership (raft's check-quorum).
 
@@ -10,28 +11,37 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Driver;
 
-/// Ticks without packets from a quorum after which a leader counts as deaf. Peers answer every heartbeat, which is
-/// every tick. This is most of an election timeout, so that a short stall of the others does not move the leader.
+/// Ticks without packets from a quorum after which a leader counts as deaf. Peers answer every
+/// heartbeat, which is every tick. This is most of an election timeout, so that a short stall of
+/// the others does not move the leader.
 const DEAF_TICKS: u64 = 8;
 
 impl<R: Send + 'static> Driver<R> {
     /// Asks another voter to lead if no quorum answers, once per term.
     pub(super) fn yield_if_deaf(&mut self) {
         let (me, term) = (self.node.raft.id, self.node.raft.term);
-        if !self.is_leader() || self.yielded_in == term || self.now < self.leads_since + DEAF_TICKS {
+        if !self.is_leader() || self.yielded_in == term || self.now < self.leads_since + DEAF_TICKS
+        {
             return;
         }
-        let is_heard =
-            |peer: &u64| self.routes.is_heard_since(*peer, (self.now + 1).saturating_sub(DEAF_TICKS));
+        let is_heard = |peer: &u64| {
+            self.routes.is_heard_since(*peer, (self.now + 1).saturating_sub(DEAF_TICKS))
+        };
         let prs = self.node.raft.prs();
-        let heard = prs.iter().map(|(peer, _)| *peer).filter(|peer| *peer == me || is_heard(peer)).collect();
+        let heard = prs
+            .iter()
+            .map(|(peer, _)| *peer)
+            .filter(|peer| *peer == me || is_heard(peer))
+            .collect();
         if prs.has_quorum(&heard) {
             return;
         }
         // The voter that is furthest ahead holds everything that was acknowledged.
         let voters = &self.membership.conf_state.voters;
         let others = prs.iter().filter(|(peer, _)| **peer != me && voters.contains(peer));
-        let Some((to, _)) = others.max_by_key(|(peer, progress)| (progress.matched, **peer)) else { return };
+        let Some((to, _)) = others.max_by_key(|(peer, progress)| (progress.matched, **peer)) else {
+            return;
+        };
         let mut message = Message { from: me, to: *to, term, ..Message::default() };
         message.set_msg_type(MessageType::MsgTimeoutNow);
         tracing::info!(group = %self.shared.name, term, to, "no quorum answers: another replica is asked to lead");

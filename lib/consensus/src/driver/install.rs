@@ -1,18 +1,21 @@
-//! The driver's part in taking over a received snapshot, which lies beside the state, complete and durable.
+//! The driver's part in taking over a received snapshot, which lies beside the state, complete and
+//! durable.
 //!
 //! ```text
 //!  raft steps its message --> a Ready with the snapshot --> apply renames the file and goes on from it
 //!      --> the log is reset, term and vote stay --> durable --> raft's answers leave --> the mark is removed
 //! ```
 //!
-//! Raft decides whether the snapshot is useful. If not, it is dropped with its file. From its Ready to the end, raft
-//! gets no other input: messages are lost and ticks do not count. This lasts as long as apply needs for its inbox.
+//! Raft decides whether the snapshot is useful. If not, it is dropped with its file. From its Ready
+//! to the end, raft gets no other input: messages are lost and ticks do not count. This lasts as
+//! long as apply needs for its inbox.
 //!
 //! Invariants:
-//! * The state file is renamed, with its mark, before the log is reset. The mark is removed after that. So after a
-//!   crash at any step, a start finds a state and what the log has to become (see `group::open`).
-//! * Committed entries that were not applied are dropped, because the snapshot holds them. Their proposers get
-//!   `Unknown`.
+//! * The state file is renamed, with its mark, before the log is reset. The mark is removed after
+//!   that. So after a crash at any step, a start finds a state and what the log has to become (see
+//!   `group::open`).
+//! * Committed entries that were not applied are dropped, because the snapshot holds them. Their
+//!   proposers get `Unknown`.
 //!
 //! Not here: receiving (see `incoming`), the file (see `state::snapshot`).
 
@@ -50,16 +53,19 @@ pub(super) struct Installing {
 impl<R: Send + 'static> Driver<R> {
     pub(super) fn install(&mut self, install: Install) {
         let Install { message, received, reply } = install;
-        let refuse = |why: &str| Failure::new(Status::Retry, format!("a snapshot is refused: {why}"));
+        let refuse =
+            |why: &str| Failure::new(Status::Retry, format!("a snapshot is refused: {why}"));
         if self.installing.is_some() || self.stop_by.is_some() {
             let _ = reply.send(Err(refuse("this replica is stopping, or busy with another one")));
             return;
         }
-        // Everything that raft has ready goes first, so that its next Ready is about the snapshot alone.
+        // Everything that raft has ready goes first, so that its next Ready is about the snapshot
+        // alone.
         self.perform_all();
         let progress = received.progress();
         let (index, term) = (progress.applied_index, progress.applied_term);
-        let membership = Membership::new(progress.conf_state.clone(), &progress.members, &progress.former);
+        let membership =
+            Membership::new(progress.conf_state.clone(), &progress.members, &progress.former);
         self.routes.note_heard(message.from, self.now);
         if let Err(error) = self.node.step(message) {
             tracing::debug!(group = %self.shared.name, %error, "raft does not take a snapshot");
@@ -89,7 +95,9 @@ impl<R: Send + 'static> Driver<R> {
                 Err(TrySendError::Full(ApplyInput::Install(received))) => {
                     installing.received = Some(received)
                 }
-                Err(_) => unreachable!("the apply thread ends after this one, or aborts the process"),
+                Err(_) => {
+                    unreachable!("the apply thread ends after this one, or aborts the process")
+                }
             }
             return true;
         }

@@ -1,6 +1,8 @@
-//! State hashes: what each replica's rows hashed to after the same entry, to find one whose rows are wrong.
+//! State hashes: what each replica's rows hashed to after the same entry, to find one whose rows
+//! are wrong.
 //!
-//! Not here: the hashes themselves (see `state`), what becomes of a replica that is wrong (see `shared`).
+//! Not here: the hashes themselves (see `state`), what becomes of a replica that is wrong (see
+//! `shared`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +45,10 @@ impl Marks {
     pub(super) fn to_send(&self, me: u64) -> Vec<Mark> {
         let newest = self.hashes.iter().rev().find(|(_, hashes)| hashes.contains_key(&me));
         let Some((index, hashes)) = newest.filter(|_| self.is_due) else { return Vec::new() };
-        hashes.iter().map(|(raft_id, hash)| Mark { raft_id: *raft_id, index: *index, hash: *hash }).collect()
+        hashes
+            .iter()
+            .map(|(raft_id, hash)| Mark { raft_id: *raft_id, index: *index, hash: *hash })
+            .collect()
     }
 
     /// Takes in a hash that a peer sent.
@@ -56,8 +61,8 @@ impl Marks {
     pub(super) fn note_own(&mut self, me: u64, marks: Vec<Mark>) {
         for mark in marks {
             let oldest = self.hashes.keys().next().copied();
-            let is_kept =
-                self.hashes.len() < INDICES_MAX || oldest.is_some_and(|oldest| mark.index >= oldest);
+            let is_kept = self.hashes.len() < INDICES_MAX
+                || oldest.is_some_and(|oldest| mark.index >= oldest);
             if is_kept {
                 self.hashes.entry(mark.index).or_default().insert(me, mark.hash);
             }
@@ -112,10 +117,16 @@ mod tests {
         marks.note_own(1, vec![mark(1, 10, 7)]);
         marks.note(mark(2, 10, 8));
         let voters = [1, 2, 3];
-        assert_eq!(marks.compare(1, &voters), Differences { peers: vec![(10, 2)], outvoted_at: None });
+        assert_eq!(
+            marks.compare(1, &voters),
+            Differences { peers: vec![(10, 2)], outvoted_at: None }
+        );
         assert_eq!(marks.compare(1, &voters), Differences::default());
         marks.note(mark(3, 10, 8));
-        assert_eq!(marks.compare(1, &voters), Differences { peers: vec![(10, 3)], outvoted_at: Some(10) });
+        assert_eq!(
+            marks.compare(1, &voters),
+            Differences { peers: vec![(10, 3)], outvoted_at: Some(10) }
+        );
     }
 
     #[test]

@@ -4,8 +4,9 @@
 //!  change --> checked at the leader --> joint configuration --> committed --> leaving entry --> committed --> reply
 //! ```
 //!
-//! A learner is added in one step, because no quorum counts it. A change of the quorum goes through a joint
-//! configuration, which the leader leaves as soon as it has applied it. A new leader leaves one that it finds.
+//! A learner is added in one step, because no quorum counts it. A change of the quorum goes through
+//! a joint configuration, which the leader leaves as soon as it has applied it. A new leader leaves
+//! one that it finds.
 //!
 //! Invariants:
 //! * One change at a time.
@@ -65,7 +66,10 @@ impl<R: Send + 'static> Driver<R> {
         if !self.is_leader() || self.stop_by.is_some() {
             return Err(ChangeError::NotLeader { hint: self.leader_hint() });
         }
-        if self.changing.is_some() || self.membership.is_joint() || self.node.raft.has_pending_conf() {
+        if self.changing.is_some()
+            || self.membership.is_joint()
+            || self.node.raft.has_pending_conf()
+        {
             return refuse("another change of membership is under way: wait for it".to_owned());
         }
         let membership = &self.membership;
@@ -75,15 +79,17 @@ impl<R: Send + 'static> Driver<R> {
                 if !membership.conf_state.learners.contains(raft_id) {
                     return refuse(format!("replica {raft_id} is no learner"));
                 }
-                // A silent voter could block the quorum that leaves the joint configuration, and so every later change.
+                // A silent voter could block the quorum that leaves the joint configuration, and so
+                // every later change.
                 if !self.is_active(*raft_id) {
                     return refuse(format!(
-                        "replica {raft_id} does not answer: as a voter it would stand in the way of every write; start it, \
-                         or remove it"
+                        "replica {raft_id} does not answer: as a voter it would stand in the way \
+                         of every write; start it, or remove it"
                     ));
                 }
                 let last = self.node.raft.raft_log.last_index();
-                let held = self.node.raft.prs().get(*raft_id).map_or(0, |progress| progress.matched);
+                let held =
+                    self.node.raft.prs().get(*raft_id).map_or(0, |progress| progress.matched);
                 if held + PROMOTE_LAG_MAX < last {
                     let behind = last - held;
                     return refuse(format!(
@@ -113,8 +119,8 @@ impl<R: Send + 'static> Driver<R> {
         if active <= rest.len() / 2 && !force {
             let count = rest.len();
             return refuse(format!(
-                "without replica {raft_id} only {active} of {count} voters answer: nothing could be written; \
-                 repair another one first, or force it"
+                "without replica {raft_id} only {active} of {count} voters answer: nothing could \
+                 be written; repair another one first, or force it"
             ));
         }
         Ok(())
@@ -125,21 +131,30 @@ impl<R: Send + 'static> Driver<R> {
             MembershipChange::AddLearner(member) => {
                 (single(member.raft_id, ConfChangeType::AddLearnerNode), Some(member))
             }
-            MembershipChange::Promote { raft_id } => (joint(raft_id, ConfChangeType::AddNode), None),
-            MembershipChange::Remove { raft_id, .. } => (joint(raft_id, ConfChangeType::RemoveNode), None),
+            MembershipChange::Promote { raft_id } => {
+                (joint(raft_id, ConfChangeType::AddNode), None)
+            }
+            MembershipChange::Remove { raft_id, .. } => {
+                (joint(raft_id, ConfChangeType::RemoveNode), None)
+            }
         };
         let context = self.membership.context(added);
         if !self.has_room_for(context.len()) {
-            return Err(ChangeError::Refused("the disk has no room for it: make some first".to_owned()));
+            return Err(ChangeError::Refused(
+                "the disk has no room for it: make some first".to_owned(),
+            ));
         }
         self.node.propose_conf_change(context, change).map_err(|error| {
-            ChangeError::Refused(format!("the group takes no change at the moment ({error}): try again"))
+            ChangeError::Refused(format!(
+                "the group takes no change at the moment ({error}): try again"
+            ))
         })
     }
 
     /// Leaves a joint configuration once this leader has applied it.
     pub(super) fn leave_joint(&mut self) {
-        let is_due = self.is_leader() && self.membership.is_joint() && !self.node.raft.has_pending_conf();
+        let is_due =
+            self.is_leader() && self.membership.is_joint() && !self.node.raft.has_pending_conf();
         if is_due && self.has_room_for(0) {
             // If raft is too busy to take it, the next turn tries again.
             let _ = self.node.propose_conf_change(Vec::new(), ConfChangeV2::default());
@@ -151,8 +166,8 @@ impl<R: Send + 'static> Driver<R> {
         let is_joint = self.membership.is_joint();
         let Some(changing) = &mut self.changing else { return };
         if entry.index == changing.index {
-            changing.is_committed =
-                entry.term == changing.term && entry.get_entry_type() == EntryType::EntryConfChangeV2;
+            changing.is_committed = entry.term == changing.term
+                && entry.get_entry_type() == EntryType::EntryConfChangeV2;
             if !changing.is_committed {
                 // Raft logs an empty entry in place of a change that it refuses.
                 let why = "another change of membership is under way: wait for it".to_owned();
@@ -163,7 +178,8 @@ impl<R: Send + 'static> Driver<R> {
         changing.is_over |= changing.is_committed && !is_joint;
     }
 
-    /// Answers a finished change once this leader would take the next one, because it is applied then.
+    /// Answers a finished change once this leader would take the next one, because it is applied
+    /// then.
     pub(super) fn settle_change(&mut self) {
         if self.changing.as_ref().is_some_and(|changing| changing.is_over)
             && !self.node.raft.has_pending_conf()
@@ -207,7 +223,9 @@ impl<R: Send + 'static> Driver<R> {
         } else if !self.membership.is_voter(to) {
             Some(ChangeError::Refused(format!("replica {to} is no voter")))
         } else if self.transferring.is_some() {
-            Some(ChangeError::Refused("another transfer of leadership is under way: wait for it".to_owned()))
+            Some(ChangeError::Refused(
+                "another transfer of leadership is under way: wait for it".to_owned(),
+            ))
         } else {
             None
         };
@@ -255,7 +273,8 @@ impl<R: Send + 'static> Driver<R> {
     }
 
     pub(super) fn tick_membership(&mut self) {
-        if let Some(transferring) = self.transferring.take_if(|transferring| self.now >= transferring.expires)
+        if let Some(transferring) =
+            self.transferring.take_if(|transferring| self.now >= transferring.expires)
             && let Some(reply) = transferring.reply
         {
             let why = format!("replica {} did not take over in time", transferring.to);
@@ -263,9 +282,10 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    /// Makes a leader that was removed step down at once. It tells the others what is committed, and asks the one that
-    /// is furthest ahead to lead. Raft would let it lead on, and panics when it stores or commits anything more. Raft
-    /// must not be left with messages either, because this may happen in the middle of a Ready.
+    /// Makes a leader that was removed step down at once. It tells the others what is committed,
+    /// and asks the one that is furthest ahead to lead. Raft would let it lead on, and panics when
+    /// it stores or commits anything more. Raft must not be left with messages either, because this
+    /// may happen in the middle of a Ready.
     pub(super) fn leave_office(&mut self) {
         let me = self.node.raft.id;
         if !self.is_leader() || self.membership.contains(me) {
@@ -283,7 +303,9 @@ impl<R: Send + 'static> Driver<R> {
             message
         };
         let mut messages: Vec<Message> = (held.iter())
-            .map(|(matched, peer)| message(MessageType::MsgHeartbeat, *peer, committed.min(*matched)))
+            .map(|(matched, peer)| {
+                message(MessageType::MsgHeartbeat, *peer, committed.min(*matched))
+            })
             .collect();
         if let Some((_, heir)) = held.iter().max() {
             messages.push(message(MessageType::MsgTimeoutNow, *heir, 0));
@@ -293,7 +315,8 @@ impl<R: Send + 'static> Driver<R> {
     }
 
     pub(super) fn is_active(&self, raft_id: u64) -> bool {
-        // Half the time after which check-quorum ends a leader without answers, because the leader has to know earlier.
+        // Half the time after which check-quorum ends a leader without answers, because the leader
+        // has to know earlier.
         let since = self.now.saturating_sub(self.place.election_ticks as u64 / 2);
         raft_id == self.node.raft.id || self.routes.is_heard_since(raft_id, since)
     }
@@ -330,7 +353,10 @@ fn check_new(membership: &Membership, member: &Member) -> Result<(), ChangeError
         return refuse(format!("raft id {raft_id} is or was a member's: take a new one"));
     }
     if membership.members.values().any(|other| other.incarnation == member.incarnation) {
-        return refuse(format!("incarnation {} is another member's: draw a new one", member.incarnation));
+        return refuse(format!(
+            "incarnation {} is another member's: draw a new one",
+            member.incarnation
+        ));
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! The driver's part in a disk that fills up: which commands are refused, and which replica leads then.
+//! The driver's part in a disk that fills up: which commands are refused, and which replica leads
+//! then.
 //!
 //! ```text
 //!  leader    takes a command only if its own disk and those of a quorum have room. If a quorum without it has more
@@ -9,12 +10,13 @@
 //!  both      keep some of the log for terms and votes. Without these there is no leader, so no space could be freed
 //! ```
 //!
-//! A leader learns of its peers' room from the head of each packet. It goes on committing with the voters that have
-//! room. A voter that was full for long gets a snapshot, like any other that was away.
+//! A leader learns of its peers' room from the head of each packet. It goes on committing with the
+//! voters that have room. A voter that was full for long gets a snapshot, like any other that was
+//! away.
 //!
 //! Invariants:
-//! * Nothing is appended that might not fit. A failed append ends the process, and the next start would meet the same
-//!   disk.
+//! * Nothing is appended that might not fit. A failed append ends the process, and the next start
+//!   would meet the same disk.
 //! * A message is shortened only at its end, so the leader might have sent it like that.
 //!
 //! Not here: what is free (see `space`), which records fit (see `log`).
@@ -29,19 +31,23 @@ use crate::config::COMMAND_BYTES_MAX;
 use crate::log::entry_record_size;
 use crate::space::{Admission, Reserve};
 
-/// Ticks that a leader with a full disk waits before it looks for another. It needs them to learn its peers' room.
+/// Ticks that a leader with a full disk waits before it looks for another. It needs them to learn
+/// its peers' room.
 const LEADS_TICKS_MIN: u64 = 10;
 
-/// Ticks between two attempts to hand leadership over, so that equally full replicas do not pass it around.
+/// Ticks between two attempts to hand leadership over, so that equally full replicas do not pass it
+/// around.
 const YIELD_PAUSE_TICKS: u64 = 50;
-/// A replica that lacks more entries is not asked to lead, and not counted on. As many may be under way.
+/// A replica that lacks more entries is not asked to lead, and not counted on. As many may be under
+/// way.
 const YIELD_BEHIND_MAX: u64 = 4096;
 
-/// With fewer bytes of log than this, beyond what is kept for terms, a replica reports that it has no room. This is the
-/// longest command, so that a replica that reports room can take any command.
+/// With fewer bytes of log than this, beyond what is kept for terms, a replica reports that it has
+/// no room. This is the longest command, so that a replica that reports room can take any command.
 const APPEND_ROOM: u64 = COMMAND_BYTES_MAX as u64;
 
-/// Bytes that an entry may have beside the data that is counted: a change of membership without its members.
+/// Bytes that an entry may have beside the data that is counted: a change of membership without its
+/// members.
 const SHORT_ENTRY_BYTES: usize = 256;
 
 /// What limits proposals and appends besides their number.
@@ -63,8 +69,8 @@ pub(crate) struct Room {
     peers: BTreeMap<u64, Admission>,
     /// Bytes of records that raft has accepted and that are not in the log yet.
     taken_bytes: u64,
-    /// Bytes of commands that are still taken after the reserve is used up, because they were under way before that was
-    /// known. The lower half of the reserve is for their rows.
+    /// Bytes of commands that are still taken after the reserve is used up, because they were under
+    /// way before that was known. The lower half of the reserve is for their rows.
     late_bytes_left: u64,
     /// The tick before which leadership is not handed over again.
     yields_from: u64,
@@ -167,8 +173,8 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    /// Returns the most that a quorum of the answering replicas has room for, whichever of them leads. If too few
-    /// answer, it is this replica's own room.
+    /// Returns the most that a quorum of the answering replicas has room for, whichever of them
+    /// leads. If too few answer, it is this replica's own room.
     pub(super) fn quorum_room(&self) -> Admission {
         let own = self.room.own;
         if own == Admission::All && self.room.peers.values().all(|room| *room == Admission::All) {
@@ -187,12 +193,15 @@ impl<R: Send + 'static> Driver<R> {
 
     fn is_quorum(&self, takes_part: impl Fn(u64) -> bool) -> bool {
         let prs = self.node.raft.prs();
-        prs.has_quorum(&prs.iter().map(|(peer, _)| *peer).filter(|peer| takes_part(*peer)).collect())
+        prs.has_quorum(
+            &prs.iter().map(|(peer, _)| *peer).filter(|peer| takes_part(*peer)).collect(),
+        )
     }
 
     /// Asks another voter to lead, if a quorum without this leader has more room.
     pub(super) fn yield_if_full(&mut self) {
-        let is_settled = self.now >= self.leads_since + LEADS_TICKS_MIN && self.now >= self.room.yields_from;
+        let is_settled =
+            self.now >= self.leads_since + LEADS_TICKS_MIN && self.now >= self.room.yields_from;
         if !self.is_leader() || !is_settled || self.transferring.is_some() {
             return;
         }
@@ -202,7 +211,8 @@ impl<R: Send + 'static> Driver<R> {
         self.begin_transfer(to, None);
     }
 
-    /// Returns the voter furthest ahead in a quorum that could now commit, without this replica, what it refuses.
+    /// Returns the voter furthest ahead in a quorum that could now commit, without this replica,
+    /// what it refuses.
     pub(super) fn roomier_voter(&self) -> Option<u64> {
         let most = self.quorum_room();
         if most >= self.room.own {
@@ -212,8 +222,9 @@ impl<R: Send + 'static> Driver<R> {
         let last = self.node.raft.raft_log.last_index();
         // A replica that is behind could commit nothing new until it has caught up.
         let could_commit = |peer: u64| {
-            let is_near =
-                || prs.get(peer).is_some_and(|progress| progress.matched + YIELD_BEHIND_MAX >= last);
+            let is_near = || {
+                prs.get(peer).is_some_and(|progress| progress.matched + YIELD_BEHIND_MAX >= last)
+            };
             self.is_active(peer) && self.room.of_peer(peer) <= most && is_near()
         };
         let me = self.node.raft.id;
@@ -226,12 +237,14 @@ impl<R: Send + 'static> Driver<R> {
         voters.filter(|id| without_me(*id)).max_by_key(held)
     }
 
-    /// Returns whether an election's records are certain to fit: a term with its vote, and the entry that begins it.
+    /// Returns whether an election's records are certain to fit: a term with its vote, and the
+    /// entry that begins it.
     pub(super) fn has_room_for_terms(&mut self) -> bool {
         self.has_room_for(0)
     }
 
-    /// Returns whether an entry of this size is certain to fit, if it may use all room that is kept.
+    /// Returns whether an entry of this size is certain to fit, if it may use all room that is
+    /// kept.
     pub(super) fn has_room_for(&mut self, bytes: usize) -> bool {
         let size = entry_record_size(SHORT_ENTRY_BYTES + bytes);
         self.node.mut_store().log_mut().admit(self.room.taken_bytes + size, 0)
@@ -268,24 +281,32 @@ impl<R: Send + 'static> Driver<R> {
         self.step_raft(message);
     }
 
-    /// Returns how many of an append's entries are certain to fit, including those that the log already holds.
+    /// Returns how many of an append's entries are certain to fit, including those that the log
+    /// already holds.
     fn count_that_fit(&mut self, message: &Message) -> usize {
         let raft_log = &self.node.raft.raft_log;
         let last = raft_log.last_index();
-        let is_held =
-            |index: u64, term: u64| index <= last && raft_log.term(index).is_ok_and(|found| found == term);
-        let held = message.entries.iter().take_while(|entry| is_held(entry.index, entry.term)).count();
+        let is_held = |index: u64, term: u64| {
+            index <= last && raft_log.term(index).is_ok_and(|found| found == term)
+        };
+        let held =
+            message.entries.iter().take_while(|entry| is_held(entry.index, entry.term)).count();
         let is_used_up = self.room.is_used_up();
         let log = self.node.mut_store().log_mut();
         let mut bytes = self.room.taken_bytes;
         let mut count = held;
         for entry in message.entries.iter().skip(held) {
             let size = entry_record_size(entry.data.len() + entry.context.len());
-            // Entries that begin a term or change the membership are short. Without them no read is answered, and a
-            // full replica cannot be removed.
-            let is_command = entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty();
+            // Entries that begin a term or change the membership are short. Without them no read is
+            // answered, and a full replica cannot be removed.
+            let is_command =
+                entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty();
             // An election after it must find room too.
-            let keep = if is_command { self.room.terms_keep } else { entry_record_size(SHORT_ENTRY_BYTES) };
+            let keep = if is_command {
+                self.room.terms_keep
+            } else {
+                entry_record_size(SHORT_ENTRY_BYTES)
+            };
             let is_late = is_command && is_used_up;
             if (is_late && size > self.room.late_bytes_left) || !log.admit(bytes + size, keep) {
                 break;

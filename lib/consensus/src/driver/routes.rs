@@ -1,6 +1,7 @@
 //! Where peers are, and when each was last heard.
 //!
-//! A peer that moved says so in its next packet, before any entry changes the membership. So its own word counts more.
+//! A peer that moved says so in its next packet, before any entry changes the membership. So its
+//! own word counts more.
 //!
 //! Not here: who belongs to the group (see `members`), sending (the driver).
 
@@ -10,7 +11,8 @@ use wire::group::Member;
 
 use crate::members::Membership;
 
-/// The maximum number of peers whose own address is remembered. Some were added by entries that are still to come.
+/// The maximum number of peers whose own address is remembered. Some were added by entries that are
+/// still to come.
 const PEERS_MAX: usize = 16;
 
 /// Addresses and times of peers.

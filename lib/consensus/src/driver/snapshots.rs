@@ -5,8 +5,9 @@
 //!      --> streamed by a task: message, head, rows --> the outcome is reported to raft, whatever it is
 //! ```
 //!
-//! Raft asks again with every heartbeat until it gets a snapshot, so no request is remembered here. The log keeps the
-//! entries after a snapshot that is on its way, within a limit. Otherwise the peer would need the next one at once.
+//! Raft asks again with every heartbeat until it gets a snapshot, so no request is remembered here.
+//! The log keeps the entries after a snapshot that is on its way, within a limit. Otherwise the
+//! peer would need the next one at once.
 //!
 //! Invariants:
 //! * One snapshot per peer, [`SENDS_MAX`] in all, each read piece by piece.
@@ -37,19 +38,23 @@ use crate::peer::SnapshotStream;
 use crate::shared::Input;
 use crate::state::snapshot::SnapshotSource;
 
-/// The maximum number of snapshots under way. Each pins pages of the state file and reads at the disk's speed.
+/// The maximum number of snapshots under way. Each pins pages of the state file and reads at the
+/// disk's speed.
 const SENDS_MAX: usize = 2;
 
-/// Ticks after which a snapshot is given up that raft has not taken. Its view keeps pages from reuse.
+/// Ticks after which a snapshot is given up that raft has not taken. Its view keeps pages from
+/// reuse.
 const TAKEN_TICKS: u64 = 30;
 
-/// Ticks after a failure before a peer is sent another snapshot. The pause doubles with each further failure.
+/// Ticks after a failure before a peer is sent another snapshot. The pause doubles with each
+/// further failure.
 const PAUSE_TICKS_FIRST: u64 = 5;
 
 /// The maximum pause in ticks, half a minute. The peer's disk may be full.
 const PAUSE_TICKS_MAX: u64 = 300;
 
-/// Ticks after which a sending task is given up that has ended without a report, because it panicked.
+/// Ticks after which a sending task is given up that has ended without a report, because it
+/// panicked.
 const LOST_TICKS: u64 = 10;
 
 /// A stream has failed if the receiver takes nothing for this long.
@@ -69,7 +74,8 @@ const HOLD_FACTOR: u64 = 10;
 pub(super) struct Sends {
     to: BTreeMap<u64, Send>,
     pauses: BTreeMap<u64, Pause>,
-    /// Peers that catch up after a snapshot: the index that they have reached, and the tick when the wait ends.
+    /// Peers that catch up after a snapshot: the index that they have reached, and the tick when
+    /// the wait ends.
     catching_up: BTreeMap<u64, (u64, u64)>,
     last_number: u64,
 }
@@ -105,8 +111,11 @@ pub(crate) enum SendEvent {
 impl Sends {
     /// Returns the lowest index that a snapshot on its way, or a peer that catches up, has reached.
     pub(super) fn oldest_index(&self) -> Option<u64> {
-        let sent =
-            self.to.values().filter(|send| !matches!(send.stage, Stage::Making)).map(|send| send.index);
+        let sent = self
+            .to
+            .values()
+            .filter(|send| !matches!(send.stage, Stage::Making))
+            .map(|send| send.index);
         sent.chain(self.catching_up.values().map(|(index, _)| *index)).min()
     }
 
@@ -115,7 +124,8 @@ impl Sends {
     }
 
     fn pause(&mut self, to: u64, now: u64) {
-        let pause = self.pauses.entry(to).or_insert(Pause { until: 0, ticks: PAUSE_TICKS_FIRST / 2 });
+        let pause =
+            self.pauses.entry(to).or_insert(Pause { until: 0, ticks: PAUSE_TICKS_FIRST / 2 });
         pause.ticks = (pause.ticks * 2).clamp(PAUSE_TICKS_FIRST, PAUSE_TICKS_MAX);
         pause.until = now + pause.ticks;
     }
@@ -142,14 +152,18 @@ impl<R: std::marker::Send + 'static> Driver<R> {
         let number = self.next_send();
         let inbox = self.inbox.clone();
         let task = self.spawn(async move {
-            let made = task::spawn_blocking(move || SnapshotSource::new(&db, tables, cluster_id)).await;
+            let made =
+                task::spawn_blocking(move || SnapshotSource::new(&db, tables, cluster_id)).await;
             let Ok(made) = made else { return };
             if let Some(inbox) = inbox.upgrade() {
                 // An error means that the driver is gone.
-                let _ = inbox.send(Input::Send(to, number, SendEvent::Made(made.map(Box::new)))).await;
+                let _ =
+                    inbox.send(Input::Send(to, number, SendEvent::Made(made.map(Box::new)))).await;
             }
         });
-        self.sends.to.insert(to, Send { number, index: 0, stage: Stage::Making, task, ended: None });
+        self.sends
+            .to
+            .insert(to, Send { number, index: 0, stage: Stage::Making, task, ended: None });
     }
 
     fn next_send(&mut self) -> u64 {
@@ -157,7 +171,10 @@ impl<R: std::marker::Send + 'static> Driver<R> {
         self.sends.last_number
     }
 
-    fn spawn(&self, work: impl Future<Output = ()> + std::marker::Send + 'static) -> JoinHandle<()> {
+    fn spawn(
+        &self,
+        work: impl Future<Output = ()> + std::marker::Send + 'static,
+    ) -> JoinHandle<()> {
         // This thread does not belong to the runtime.
         let _inside = self.place.runtime.enter();
         task::spawn(work)
@@ -186,7 +203,8 @@ impl<R: std::marker::Send + 'static> Driver<R> {
         let knows_it = [&conf_state.voters, &conf_state.learners, &conf_state.voters_outgoing]
             .iter()
             .any(|ids| ids.contains(&to));
-        // Apply may lag behind the entry that added the peer. The peer would refuse a snapshot from before it.
+        // Apply may lag behind the entry that added the peer. The peer would refuse a snapshot from
+        // before it.
         if !knows_it || head.applied_index + 1 < self.node.store().log().first_index() {
             self.sends.to.remove(&to);
             return;
@@ -231,7 +249,9 @@ impl<R: std::marker::Send + 'static> Driver<R> {
                 let _ = inbox.send(Input::Send(to, number, SendEvent::Sent(outcome))).await;
             }
         });
-        self.sends.to.insert(to, Send { number, index, stage: Stage::Streaming, task, ended: None });
+        self.sends
+            .to
+            .insert(to, Send { number, index, stage: Stage::Streaming, task, ended: None });
     }
 
     fn refuse_snapshot(&mut self, to: u64) {
@@ -268,8 +288,8 @@ impl<R: std::marker::Send + 'static> Driver<R> {
                 Stage::Made(_, until) if now >= *until || !is_member => untaken.push(*to),
                 Stage::Made(..) => {}
                 Stage::Making | Stage::Streaming => {
-                    let is_over =
-                        send.task.is_finished() && now >= *send.ended.get_or_insert(now) + LOST_TICKS;
+                    let is_over = send.task.is_finished()
+                        && now >= *send.ended.get_or_insert(now) + LOST_TICKS;
                     if is_over || !is_member {
                         lost.push(*to);
                     }
@@ -297,7 +317,8 @@ impl<R: std::marker::Send + 'static> Driver<R> {
         });
     }
 
-    /// Stops all snapshots, because this replica no longer leads, and they would be refused at their end.
+    /// Stops all snapshots, because this replica no longer leads, and they would be refused at
+    /// their end.
     pub(super) fn stop_sends(&mut self) {
         for (_, send) in std::mem::take(&mut self.sends.to) {
             send.task.abort();
@@ -307,10 +328,12 @@ impl<R: std::marker::Send + 'static> Driver<R> {
         *self.node.mut_store().desk() = Default::default();
     }
 
-    /// Returns the index up to which the log may be recycled without cutting off a snapshot that is on its way.
+    /// Returns the index up to which the log may be recycled without cutting off a snapshot that is
+    /// on its way.
     pub(super) fn held_for_sends(&self, checkpoint: u64) -> u64 {
         let oldest = self.sends.oldest_index().unwrap_or(u64::MAX);
-        oldest.max(checkpoint.saturating_sub(self.place.log_keep_entries.saturating_mul(HOLD_FACTOR)))
+        oldest
+            .max(checkpoint.saturating_sub(self.place.log_keep_entries.saturating_mul(HOLD_FACTOR)))
     }
 }
 
@@ -343,10 +366,11 @@ fn stream_of(group: String, source: Box<SnapshotSource>, taken: Arc<Taken>) -> S
                     None
                 }
                 Err(
-                    error
-                    @ (SnapshotError::Unsound | SnapshotError::Store(crate::StoreError::Corrupt { .. })),
+                    error @ (SnapshotError::Unsound
+                    | SnapshotError::Store(crate::StoreError::Corrupt { .. })),
                 ) => {
-                    // The damage must not spread, and a replica with peers does not go on with it either.
+                    // The damage must not spread, and a replica with peers does not go on with it
+                    // either.
                     fatal(&group, "this replica's rows cannot be sent", &error)
                 }
                 Err(error) => Some((Err(unreadable(&error)), None)),
@@ -360,7 +384,10 @@ fn unreadable(error: &dyn std::error::Error) -> Failure {
 }
 
 /// Waits for the outcome as long as pieces are taken, and then for the receiver to install them.
-async fn watched(sent: impl Future<Output = Result<(), Failure>>, taken: &Taken) -> Result<(), Failure> {
+async fn watched(
+    sent: impl Future<Output = Result<(), Failure>>,
+    taken: &Taken,
+) -> Result<(), Failure> {
     let mut sent = pin!(sent);
     loop {
         let before = taken.pieces.load(Ordering::Acquire);

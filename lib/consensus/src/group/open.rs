@@ -1,13 +1,14 @@
 //! Opens a group: brings state and log together, and starts the threads.
 //!
-//! At the start the state says which entry it holds durably, and the log has the entries after it. They must fit: the
-//! log begins at or before the entry after the applied one, and has the applied one with its term. Then everything up
-//! to the applied entry was committed, whatever the log says, and raft hands out the rest again. That is the replay. If
-//! they do not fit, one of them lost acknowledged entries, and opening is refused.
+//! At the start the state says which entry it holds durably, and the log has the entries after it.
+//! They must fit: the log begins at or before the entry after the applied one, and has the applied
+//! one with its term. Then everything up to the applied entry was committed, whatever the log says,
+//! and raft hands out the rest again. That is the replay. If they do not fit, one of them lost
+//! acknowledged entries, and opening is refused.
 //!
 //! Invariants:
-//! * raft's `applied` starts at the durable applied index, never at the commit index. Otherwise the entries in between
-//!   would never be applied.
+//! * raft's `applied` starts at the durable applied index, never at the commit index. Otherwise the
+//!   entries in between would never be applied.
 //!
 //! Not here: the threads' work (see `driver`, `apply`).
 
@@ -48,7 +49,8 @@ const MESSAGE_BYTES_MAX: u64 = 1 << 20;
 /// The maximum bytes of committed entries in one Ready. A replay holds this much in memory at once.
 pub(crate) const READY_BYTES_MAX: u64 = 4 << 20;
 
-/// The maximum bytes of entries that are proposed and not committed. Raft drops proposals beyond it.
+/// The maximum bytes of entries that are proposed and not committed. Raft drops proposals beyond
+/// it.
 const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 
 /// In ticks of 100 ms: an election after 1 to 2 s, a heartbeat every tick.
@@ -58,8 +60,10 @@ const HEARTBEAT_TICKS: usize = 1;
 /// The maximum number of messages on their way to one peer.
 const INFLIGHT_MAX: usize = 256;
 
-/// The shortest and the longest interval at which the apply thread checks whether a checkpoint is due.
-const APPLY_TICKS: std::ops::RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(1);
+/// The shortest and the longest interval at which the apply thread checks whether a checkpoint is
+/// due.
+const APPLY_TICKS: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(50)..=Duration::from_secs(1);
 
 /// Places in the raft thread's inbox for other inputs than proposals: wake-ups and a stop.
 const INBOX_EXTRA: usize = 1024;
@@ -118,7 +122,10 @@ pub(crate) fn open_reserve(config: &GroupConfig) -> Result<Arc<Reserve>, OpenErr
     Ok(Arc::new(opened.map_err(io_error("open", &*config.disk, RESERVE))?))
 }
 
-pub(crate) fn state_config<M: StateMachine>(config: &GroupConfig, reserve: &Arc<Reserve>) -> StateConfig {
+pub(crate) fn state_config<M: StateMachine>(
+    config: &GroupConfig,
+    reserve: &Arc<Reserve>,
+) -> StateConfig {
     StateConfig {
         group: config.name.clone(),
         disk: Arc::clone(&config.disk),
@@ -141,8 +148,8 @@ pub(crate) fn log_config(config: &GroupConfig, progress: &Progress) -> LogConfig
     }
 }
 
-/// Finishes the takeover of a snapshot that a crash interrupted after the state was replaced. The log is reset if it
-/// does not hold the entry that the rows end with. Then the mark is removed.
+/// Finishes the takeover of a snapshot that a crash interrupted after the state was replaced. The
+/// log is reset if it does not hold the entry that the rows end with. Then the mark is removed.
 fn take_over(
     dir: &Path,
     state: &StateFile,
@@ -164,13 +171,16 @@ fn take_over(
 fn check_fit(replica: &Replica, log: &dyn Log, progress: &Progress) -> Result<(), OpenError> {
     let Progress { applied_index, applied_term, .. } = *progress;
     if log.first_index() > applied_index + 1 {
-        let what =
-            format!("the state ends at entry {applied_index}, the log begins at {}", log.first_index());
+        let what = format!(
+            "the state ends at entry {applied_index}, the log begins at {}",
+            log.first_index()
+        );
         return Err(replica.damaged("log", what));
     }
     if log.term(applied_index) != Some(applied_term) {
         let what = format!(
-            "the state holds entry {applied_index} of term {applied_term}, the log ends at {} and has term {:?} there",
+            "the state holds entry {applied_index} of term {applied_term}, the log ends at {} \
+             and has term {:?} there",
             log.last_index(),
             log.term(applied_index)
         );
@@ -193,7 +203,8 @@ pub(super) fn start<M: StateMachine>(
 
     let status = status_at_start(&log, &progress);
     let me = config.me();
-    let mut membership = Membership::new(progress.conf_state.clone(), &progress.members, &progress.former);
+    let mut membership =
+        Membership::new(progress.conf_state.clone(), &progress.members, &progress.former);
     if membership.members.is_empty() && membership.is_alone(config.raft_id) {
         // A state from before members were stored.
         membership.members.insert(config.raft_id, me.clone());
@@ -201,8 +212,15 @@ pub(super) fn start<M: StateMachine>(
     let alone = membership.is_alone(config.raft_id);
     let database = Arc::clone(state.database());
     let disk = Arc::clone(&config.disk);
-    let shared =
-        Arc::new(Shared::new(&config.name, config.raft_id, disk, M::TABLES, database, status, membership));
+    let shared = Arc::new(Shared::new(
+        &config.name,
+        config.raft_id,
+        disk,
+        M::TABLES,
+        database,
+        status,
+        membership,
+    ));
     shared.alone.store(alone, Ordering::Release);
     let node = make_node(&config, log, &progress)?;
     let (raft_sender, raft_inbox) = mpsc::channel(config.proposals_max + INBOX_EXTRA);
@@ -217,7 +235,8 @@ pub(super) fn start<M: StateMachine>(
         mark_entries: config.state_hash_entries,
         changes: std::collections::VecDeque::new(),
     };
-    let apply_tick = (config.checkpoint_interval / 4).clamp(*APPLY_TICKS.start(), *APPLY_TICKS.end());
+    let apply_tick =
+        (config.checkpoint_interval / 4).clamp(*APPLY_TICKS.start(), *APPLY_TICKS.end());
     actor::ticks(apply_sender.downgrade(), apply_tick, || ApplyInput::Tick);
     start_applier(&config, applier, apply_inbox, raft_sender.downgrade())?;
 
@@ -226,8 +245,12 @@ pub(super) fn start<M: StateMachine>(
         // While rows arrive, a follower's log must still find room for whatever it needs.
         config.disk_free_min_bytes + config.log_segment_bytes,
     );
-    let room =
-        Room::new(reserve, config.disk_free_min_bytes, config.log_segment_bytes, config.batch_bytes_max());
+    let room = Room::new(
+        reserve,
+        config.disk_free_min_bytes,
+        config.log_segment_bytes,
+        config.batch_bytes_max(),
+    );
     let place = Place {
         me,
         cluster_id: config.cluster_id,
@@ -236,7 +259,8 @@ pub(super) fn start<M: StateMachine>(
         election_ticks: ELECTION_TICKS,
         log_keep_entries: config.log_keep_entries,
     };
-    let driver = Driver::new(node, raft_sender.downgrade(), apply_sender, Arc::clone(&shared), room, place);
+    let driver =
+        Driver::new(node, raft_sender.downgrade(), apply_sender, Arc::clone(&shared), room, place);
     if !config.tick.is_zero() {
         actor::ticks(raft_sender.downgrade(), config.tick, || Input::Tick);
     }
@@ -270,8 +294,8 @@ fn start_driver<R: Send + 'static>(
     replica: Replica,
 ) -> Result<(), OpenError> {
     let shared = driver.shared();
-    // Its own sender keeps the loop alive after the last handle is dropped. So the directory stays locked until the
-    // apply thread has closed the state.
+    // Its own sender keeps the loop alive after the last handle is dropped. So the directory stays
+    // locked until the apply thread has closed the state.
     let mut running = Some((driver, replica, own));
     let mut begun = false;
     let step = move |inputs: &mut Vec<Input<R>>| {
@@ -303,7 +327,8 @@ fn start_applier<M: StateMachine>(
         let Some(applier) = &mut running else { return ControlFlow::Break(()) };
         let flow = applier.step(inputs);
         if flow.is_break() {
-            // The state file is closed before the raft thread learns of it. A full inbox wakes that thread as well.
+            // The state file is closed before the raft thread learns of it. A full inbox wakes that
+            // thread as well.
             running = None;
             shared.applier_ended.store(true, Ordering::Release);
             if let Some(raft) = raft.upgrade() {
@@ -356,11 +381,13 @@ fn make_node(
         ..raft::Config::default()
     };
     let found = log.hard_state();
-    // The commit index is not synced for its own sake, but everything that was applied was committed.
+    // The commit index is not synced for its own sake, but everything that was applied was
+    // committed.
     let commit = found.commit.max(progress.applied_index);
     let hard_state = HardState { commit, ..found.clone() };
     let store = LogStore::new(&config.name, Box::new(log), hard_state, progress.conf_state.clone());
-    RawNode::new(&raft_config, store, &raft_logger()).map_err(|error| OpenError::Config(error.to_string()))
+    RawNode::new(&raft_config, store, &raft_logger())
+        .map_err(|error| OpenError::Config(error.to_string()))
 }
 
 #[cfg(test)]

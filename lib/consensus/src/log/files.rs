@@ -1,9 +1,10 @@
 //! The log's files: segment headers, names, zero-filling, renames that survive a power cut.
 //!
-//! `log.<epoch>` is a segment of the log. `spare.<n>` is a file of a segment's size that waits to become one.
-//! `preparing` is an unfinished spare. `anew` is a new log that is about to replace a damaged one, whose segments are
-//! then renamed to `damaged.<epoch>`. A file has a segment's name only while its header is durable and right. So a bad
-//! header in a segment means damage, and a bad header in a spare means nothing.
+//! `log.<epoch>` is a segment of the log. `spare.<n>` is a file of a segment's size that waits to
+//! become one. `preparing` is an unfinished spare. `anew` is a new log that is about to replace a
+//! damaged one, whose segments are then renamed to `damaged.<epoch>`. A file has a segment's name
+//! only while its header is durable and right. So a bad header in a segment means damage, and a bad
+//! header in a spare means nothing.
 //!
 //! Not here: what the records mean (see `segmented`).
 
@@ -22,7 +23,8 @@ use crate::space::is_full;
 /// The version of the log's bytes.
 pub(crate) const LOG_FORMAT: u32 = 1;
 
-/// Bytes in front of the first record. They fill a page, so that no record shares it with the header.
+/// Bytes in front of the first record. They fill a page, so that no record shares it with the
+/// header.
 pub(crate) const SEGMENT_HEADER_SIZE: u64 = 4096;
 
 const MAGIC: &[u8; 8] = b"FZRAFLOG";
@@ -98,12 +100,14 @@ impl SegmentHeader {
         out
     }
 
-    /// Decodes a header. Checks the format before the CRC, so that a later version's header is reported as such.
+    /// Decodes a header. Checks the format before the CRC, so that a later version's header is
+    /// reported as such.
     pub(crate) fn decode(bytes: &[u8]) -> Result<SegmentHeader, BadHeader> {
         if bytes.len() < SEGMENT_HEADER_SIZE as usize || bytes[..8] != *MAGIC {
             return Err(BadHeader::Damaged);
         }
-        let crc = u32::from_le_bytes(bytes[HEADER_USED - 4..HEADER_USED].try_into().expect("four bytes"));
+        let crc =
+            u32::from_le_bytes(bytes[HEADER_USED - 4..HEADER_USED].try_into().expect("four bytes"));
         let intact = crc == crc_fast::crc32_iscsi(&bytes[..HEADER_USED - 4]);
         let format = u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes"));
         if format != LOG_FORMAT {
@@ -112,12 +116,17 @@ impl SegmentHeader {
             known[8..12].copy_from_slice(&LOG_FORMAT.to_le_bytes());
             let is_known = crc == crc_fast::crc32_iscsi(&known);
             let is_newer = intact || format > LOG_FORMAT && format < 1 << 16;
-            return Err(if is_newer && !is_known { BadHeader::Format(format) } else { BadHeader::Damaged });
+            return Err(if is_newer && !is_known {
+                BadHeader::Format(format)
+            } else {
+                BadHeader::Damaged
+            });
         }
         if !intact {
             return Err(BadHeader::Damaged);
         }
-        let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
+        let word =
+            |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let hard_state =
             HardState { term: word(72), vote: word(80), commit: word(88), ..HardState::default() };
         Ok(SegmentHeader {
@@ -153,8 +162,9 @@ pub(crate) struct Listing {
     pub(crate) spares: Vec<String>,
 }
 
-/// A file that waits to become a segment. It is kept open, so that a roll needs no free file descriptor. A process may
-/// have none for a while, and a log that cannot be written ends the process.
+/// A file that waits to become a segment. It is kept open, so that a roll needs no free file
+/// descriptor. A process may have none for a while, and a log that cannot be written ends the
+/// process.
 #[derive(Debug)]
 pub(crate) struct Spare {
     pub(crate) name: String,
@@ -184,7 +194,9 @@ pub(crate) fn list(disk: &dyn DiskIo) -> Result<Listing, LogError> {
 
 /// Returns whether a file of this name belongs to the log.
 pub(crate) fn is_log_file(name: &str) -> bool {
-    [PREPARING, ANEW].contains(&name) || name.starts_with(SPARE_PREFIX) || name.starts_with(SEGMENT_PREFIX)
+    [PREPARING, ANEW].contains(&name)
+        || name.starts_with(SPARE_PREFIX)
+        || name.starts_with(SEGMENT_PREFIX)
 }
 
 pub(crate) fn segment_name(epoch: u64) -> String {
@@ -195,9 +207,13 @@ pub(crate) fn open_file(disk: &dyn DiskIo, name: &str) -> Result<Arc<dyn BlockFi
     disk.open(name, OpenMode::Existing).map_err(io_error("open", disk, name))
 }
 
-/// Opens a file whose bytes up to `end` will be trusted. After a failed fsync, the page cache may show bytes that never
-/// reached the disk. So the cache is written out and dropped first.
-pub(crate) fn open_as_stored(disk: &dyn DiskIo, name: &str, end: u64) -> std::io::Result<Arc<dyn BlockFile>> {
+/// Opens a file whose bytes up to `end` will be trusted. After a failed fsync, the page cache may
+/// show bytes that never reached the disk. So the cache is written out and dropped first.
+pub(crate) fn open_as_stored(
+    disk: &dyn DiskIo,
+    name: &str,
+    end: u64,
+) -> std::io::Result<Arc<dyn BlockFile>> {
     let file = disk.open(name, OpenMode::Existing)?;
     file.sync_all()?;
     file.drop_cached(end)?;
@@ -221,10 +237,11 @@ pub(crate) fn prepare_spare(disk: &dyn DiskIo, segment_bytes: u64) -> Result<Spa
     })
 }
 
-/// Turns a segment into a spare. The new name is durable before this returns. Otherwise a power cut could bring the old
-/// name back after the file's header was overwritten.
+/// Turns a segment into a spare. The new name is durable before this returns. Otherwise a power cut
+/// could bring the old name back after the file's header was overwritten.
 ///
-/// The spare is named by its epoch, which no other file has. A search for a free name would need a file descriptor.
+/// The spare is named by its epoch, which no other file has. A search for a free name would need a
+/// file descriptor.
 pub(crate) fn retire_segment(
     disk: &dyn DiskIo,
     name: &str,
@@ -243,22 +260,28 @@ pub(crate) fn remove_segment(disk: &dyn DiskIo, name: &str) -> Result<(), LogErr
 }
 
 /// Gives a spare whose header is durable its segment name.
-pub(crate) fn promote_spare(disk: &dyn DiskIo, spare: &str, epoch: u64) -> Result<String, LogError> {
+pub(crate) fn promote_spare(
+    disk: &dyn DiskIo,
+    spare: &str,
+    epoch: u64,
+) -> Result<String, LogError> {
     let name = segment_name(epoch);
     disk.rename(spare, &name).map_err(io_error("rename", disk, spare))?;
     disk.sync_names().map_err(io_error("sync", disk, ""))?;
     Ok(name)
 }
 
-/// Makes the only segment of a new log, with at least `size` bytes. It is durable but not in its place yet. `fill` gets
-/// the size and returns the first bytes of the file.
+/// Makes the only segment of a new log, with at least `size` bytes. It is durable but not in its
+/// place yet. `fill` gets the size and returns the first bytes of the file.
 pub(crate) fn prepare_anew(
     disk: &dyn DiskIo,
     size: u64,
     fill: impl FnOnce(u64) -> Vec<u8>,
 ) -> Result<(), LogError> {
-    let length = |name: &str| open_file(disk, name)?.length().map_err(io_error("look at", disk, name));
-    // There is a spare even when the disk is full. Its old records have other epochs, so they are ignored.
+    let length =
+        |name: &str| open_file(disk, name)?.length().map_err(io_error("look at", disk, name));
+    // There is a spare even when the disk is full. Its old records have other epochs, so they are
+    // ignored.
     let mut chosen = None;
     for spare in list(disk)?.spares {
         let found = length(&spare)?;
@@ -279,8 +302,8 @@ pub(crate) fn prepare_anew(
     disk.sync_names().map_err(io_error("sync", disk, ""))
 }
 
-/// Replaces a damaged log by the new one, if there is one. Returns the names under which the damaged segments are kept.
-/// If a crash interrupts it, the next call finishes.
+/// Replaces a damaged log by the new one, if there is one. Returns the names under which the
+/// damaged segments are kept. If a crash interrupts it, the next call finishes.
 pub(crate) fn adopt_anew(disk: &dyn DiskIo) -> Result<Vec<String>, LogError> {
     if !disk.list().map_err(io_error("list", disk, ""))?.iter().any(|name| name == ANEW) {
         return Ok(Vec::new());
@@ -314,8 +337,9 @@ pub(crate) fn io_error(
     move |source| LogError::Io { action, path, source }
 }
 
-/// Writes real zeros instead of only allocating. Writes into allocated but unwritten blocks would change the file's
-/// extents, and every fdatasync of the log would then commit the file system's journal too.
+/// Writes real zeros instead of only allocating. Writes into allocated but unwritten blocks would
+/// change the file's extents, and every fdatasync of the log would then commit the file system's
+/// journal too.
 fn fill_with_zeros(disk: &dyn DiskIo, size: u64) -> io::Result<Arc<dyn BlockFile>> {
     let file = disk.open(PREPARING, OpenMode::Fresh)?;
     file.allocate(0, size)?;
@@ -326,8 +350,9 @@ fn fill_with_zeros(disk: &dyn DiskIo, size: u64) -> io::Result<Arc<dyn BlockFile
 
 fn unused_spare_name(disk: &dyn DiskIo) -> io::Result<String> {
     let names = disk.list()?;
-    let unused =
-        (0u64..).map(|number| format!("{SPARE_PREFIX}{number:04}")).find(|name| !names.contains(name));
+    let unused = (0u64..)
+        .map(|number| format!("{SPARE_PREFIX}{number:04}"))
+        .find(|name| !names.contains(name));
     Ok(unused.expect("a directory has fewer than 2^64 files"))
 }
 
@@ -353,9 +378,7 @@ mod tests {
         let text: String = bytes[..HEADER_USED].iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
             text,
-            "465a5241464c4f47010000000010000000000000000000000102030405060708010000000000000003000000000000004d\
-             0000000000000032000000000000000200000000000000020000000000000001000000000000003100000000000000000001\
-             00000000000df0edfea645174e"
+            "465a5241464c4f47010000000010000000000000000000000102030405060708010000000000000003000000000000004d000000000000003200000000000000020000000000000002000000000000000100000000000000310000000000000000000100000000000df0edfea645174e"
         );
         assert!(bytes[HEADER_USED..].iter().all(|byte| *byte == 0));
         assert_eq!(SegmentHeader::decode(&bytes), Ok(header()));
@@ -370,7 +393,11 @@ mod tests {
         }
         let mut newer = header().encode();
         newer[8] = 2;
-        assert_eq!(SegmentHeader::decode(&newer), Err(BadHeader::Damaged), "only the format was flipped");
+        assert_eq!(
+            SegmentHeader::decode(&newer),
+            Err(BadHeader::Damaged),
+            "only the format was flipped"
+        );
         newer[13] = 0;
         assert_eq!(SegmentHeader::decode(&newer), Err(BadHeader::Format(2)));
         assert_eq!(SegmentHeader::decode(&[]), Err(BadHeader::Damaged));

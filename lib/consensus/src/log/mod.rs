@@ -1,10 +1,12 @@
 //! The raft log: what it promises ([`Log`]) and the one implementation there is ([`SegmentedLog`]).
 //!
-//! Raft needs little from its log: append at the end, read back in order, forget the beginning, and know for certain
-//! what survives a power cut. So the log has its own files instead of rows in redb. A batch costs one `fdatasync`. The
-//! files were zero-filled beforehand, so it writes no file system metadata. The bytes are in `docs/formats/log.md`.
+//! Raft needs little from its log: append at the end, read back in order, forget the beginning, and
+//! know for certain what survives a power cut. So the log has its own files instead of rows in
+//! redb. A batch costs one `fdatasync`. The files were zero-filled beforehand, so it writes no file
+//! system metadata. The bytes are in `docs/formats/log.md`.
 //!
-//! Not here: when something is appended (see `driver`), which entries are in memory (see `storage`).
+//! Not here: when something is appended (see `driver`), which entries are in memory (see
+//! `storage`).
 
 mod files;
 mod record;
@@ -20,8 +22,9 @@ pub(crate) use record::entry_record_size;
 pub(crate) use segmented::{LogConfig, SegmentedLog};
 pub(crate) use survey::Survey;
 
-/// The maximum number of rows that are changed between two checkpoints: some two seconds of replay at a start, and as much as
-/// a cache holds dirty. So the log is at most this much ahead of the state file.
+/// The maximum number of rows that are changed between two checkpoints: some two seconds of replay
+/// at a start, and as much as a cache holds dirty. So the log is at most this much ahead of the
+/// state file.
 pub(crate) const CHECKPOINT_ROWS_MAX: u64 = 1 << 17;
 
 /// What raft's storage needs from a log.
@@ -29,7 +32,8 @@ pub(crate) const CHECKPOINT_ROWS_MAX: u64 = 1 << 17;
 /// Invariants:
 /// * Indices are contiguous from `first_index` to `last_index`; `first_index - 1` keeps its term.
 /// * What was appended before a successful [`Log::sync`] survives a power cut.
-/// * A failed write or sync must end the process. Its pages may be lost even if a later sync succeeds.
+/// * A failed write or sync must end the process. Its pages may be lost even if a later sync
+///   succeeds.
 pub(crate) trait Log: Send {
     /// Returns the first entry that can be read.
     fn first_index(&self) -> u64;
@@ -46,33 +50,37 @@ pub(crate) trait Log: Send {
     /// Returns entries from `[low, high)`: at least one, then as many as fit into `size_max` bytes.
     fn entries(&self, low: u64, high: u64, size_max: u64) -> Result<Vec<Entry>, LogError>;
 
-    /// Appends entries, after cutting those that they contradict, then the hard state if it changed. Not durable yet.
+    /// Appends entries, after cutting those that they contradict, then the hard state if it
+    /// changed. Not durable yet.
     fn append(&mut self, entries: &[Entry], hard_state: &HardState) -> Result<(), LogError>;
 
-    /// Writes the newest hard state and the end of the log, and makes them durable. Damage to the last entries is then
-    /// noticed, and known to be harmless if the state holds them.
+    /// Writes the newest hard state and the end of the log, and makes them durable. Damage to the
+    /// last entries is then noticed, and known to be harmless if the state holds them.
     fn close(&mut self, hard_state: &HardState) -> Result<(), LogError>;
 
     /// Makes everything appended durable.
     fn sync(&mut self) -> Result<(), LogError>;
 
-    /// Discards all entries, because the state came from a snapshot at `index`. Term and vote stay, unless the term is
-    /// below the snapshot's: a replica that never saw a term has not voted in it. Durable when it returns.
+    /// Discards all entries, because the state came from a snapshot at `index`. Term and vote stay,
+    /// unless the term is below the snapshot's: a replica that never saw a term has not voted in
+    /// it. Durable when it returns.
     fn reset(&mut self, index: u64, term: u64) -> Result<(), LogError>;
 
-    /// Returns whether records of `size` bytes are certain to fit with `keep` bytes left over. May wait for a segment
-    /// that is being prepared, never for free space.
+    /// Returns whether records of `size` bytes are certain to fit with `keep` bytes left over. May
+    /// wait for a segment that is being prepared, never for free space.
     fn admit(&mut self, size: u64, keep: u64) -> bool;
 
     /// Returns whether the full disk leaves no room for records of `size` bytes. Never waits.
     fn is_short_of(&self, size: u64) -> bool;
 
-    /// Recycles every segment whose entries are all at or below `index`, which must be durable in the state.
+    /// Recycles every segment whose entries are all at or below `index`, which must be durable in
+    /// the state.
     fn compact(&mut self, index: u64) -> Result<(), LogError>;
 
     /// Starts to prepare the next segment if it is time.
     fn maintain(&mut self);
 
-    /// Returns the number of segments begun since the log was opened. A new one is a reason to checkpoint.
+    /// Returns the number of segments begun since the log was opened. A new one is a reason to
+    /// checkpoint.
     fn rolls(&self) -> u64;
 }

@@ -8,11 +8,12 @@
 //!  +--------+--------+----------------+----------------+----------------+---------------+-----------+
 //! ```
 //!
-//! All integers are little-endian; records start at multiples of 8. The CRC32C covers everything from `length` to the
-//! end of the payload. It is XORed with the segment's salt, which never leaves the node, so that a command's bytes
-//! cannot pass for a record. A record of another epoch is what a recycled file held before. Record numbers ascend by
-//! one and are never used twice. `synced number` is the last record that was durable when this one was written. So a
-//! later record tells whether an unreadable one is damage.
+//! All integers are little-endian; records start at multiples of 8. The CRC32C covers everything
+//! from `length` to the end of the payload. It is XORed with the segment's salt, which never leaves
+//! the node, so that a command's bytes cannot pass for a record. A record of another epoch is what
+//! a recycled file held before. Record numbers ascend by one and are never used twice.
+//! `synced number` is the last record that was durable when this one was written. So a later record
+//! tells whether an unreadable one is damage.
 //!
 //! Not here: files and the order of records (see `segmented`).
 
@@ -31,7 +32,8 @@ const KIND_SEAL: u8 = 4;
 const KIND_OPENED: u8 = 5;
 const KIND_RESET: u8 = 6;
 
-/// The maximum bytes of a record that is not an entry. Room for seals and the like is kept in multiples of this.
+/// The maximum bytes of a record that is not an entry. Room for seals and the like is kept in
+/// multiples of this.
 pub(crate) const CONTROL_RECORD_SIZE: u64 = 64;
 
 /// The content of a record.
@@ -47,7 +49,8 @@ pub(crate) enum Record<'a> {
     Seal { next_epoch: u64, next_salt: u32 },
     /// The log was opened. Record numbers jump from `previous` to this record's.
     Opened { previous: u64 },
-    /// All entries are void, because the state came from a snapshot at this index and term. Term and vote stay.
+    /// All entries are void, because the state came from a snapshot at this index and term. Term
+    /// and vote stay.
     Reset { index: u64, term: u64 },
     /// A kind this program does not know.
     Unknown { kind: u8 },
@@ -144,13 +147,16 @@ impl<'a> Record<'a> {
 
 /// Decodes the record at the start of `bytes`. Returns `None` if there is none with this stamp.
 pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<Found<'_>> {
-    // The epoch comes first, so that a scan over a recycled or zero-filled tail costs one comparison per position.
+    // The epoch comes first, so that a scan over a recycled or zero-filled tail costs one
+    // comparison per position.
     if bytes.len() < RECORD_HEADER_SIZE || word(bytes, 8) != stamp.epoch {
         return None;
     }
     let length = u32_at(bytes, 4) as usize;
     let payload = bytes.get(RECORD_HEADER_SIZE..)?.get(..length)?;
-    if crc_fast::crc32_iscsi(&bytes[4..RECORD_HEADER_SIZE + length]) ^ stamp.salt != u32_at(bytes, 0) {
+    if crc_fast::crc32_iscsi(&bytes[4..RECORD_HEADER_SIZE + length]) ^ stamp.salt
+        != u32_at(bytes, 0)
+    {
         return None;
     }
     Some(Found {
@@ -161,7 +167,8 @@ pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<Found<'_>> {
     })
 }
 
-/// Returns the salt under which the bytes are a record of this epoch, or `None` if they cannot be one.
+/// Returns the salt under which the bytes are a record of this epoch, or `None` if they cannot be
+/// one.
 pub(crate) fn salt_of(bytes: &[u8], epoch: u64) -> Option<u32> {
     if bytes.len() < RECORD_HEADER_SIZE || word(bytes, 8) != epoch {
         return None;
@@ -170,7 +177,8 @@ pub(crate) fn salt_of(bytes: &[u8], epoch: u64) -> Option<u32> {
     Some(crc_fast::crc32_iscsi(checked) ^ u32_at(bytes, 0))
 }
 
-/// Returns the size of the whole record at the start of `bytes`, according to its unverified length.
+/// Returns the size of the whole record at the start of `bytes`, according to its unverified
+/// length.
 pub(crate) fn claimed_size(bytes: &[u8]) -> usize {
     record_size(u32_at(bytes, 4) as usize) as usize
 }
@@ -194,7 +202,11 @@ fn decode_payload(payload: &[u8]) -> Option<Record<'_>> {
         }
         KIND_HARD_STATE => {
             enough(4)?;
-            Record::HardState { term: word(payload, 8), vote: word(payload, 16), commit: word(payload, 24) }
+            Record::HardState {
+                term: word(payload, 8),
+                vote: word(payload, 16),
+                commit: word(payload, 24),
+            }
         }
         KIND_TRUNCATE => {
             enough(3)?;
@@ -217,7 +229,13 @@ fn decode_payload(payload: &[u8]) -> Option<Record<'_>> {
 }
 
 /// Returns an owned raft entry, or `None` if the kind is unknown.
-pub(crate) fn to_entry(kind: u8, index: u64, term: u64, context: &[u8], data: &[u8]) -> Option<Entry> {
+pub(crate) fn to_entry(
+    kind: u8,
+    index: u64,
+    term: u64,
+    context: &[u8],
+    data: &[u8],
+) -> Option<Entry> {
     let mut entry = Entry { index, term, ..Entry::default() };
     entry.set_entry_type(match kind {
         0 => EntryType::EntryNormal,
@@ -309,7 +327,8 @@ mod tests {
 
     #[test]
     fn a_flipped_bit_or_a_foreign_stamp_is_no_record() {
-        let bytes = encoded(&Record::Entry { kind: 0, index: 9, term: 2, context: b"", data: b"put a" });
+        let bytes =
+            encoded(&Record::Entry { kind: 0, index: 9, term: 2, context: b"", data: b"put a" });
         for bit in 0..(RECORD_HEADER_SIZE + ENTRY_HEADER_SIZE + 5) * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);

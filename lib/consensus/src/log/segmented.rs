@@ -8,17 +8,19 @@
 //!  +------------------+          +----------+-------------------+     +----------------+
 //! ```
 //!
-//! **A roll** happens between two batches. First the header of the next segment is made durable in a spare, then a seal
-//! that names it is made durable in the old segment, then the spare is renamed. If a crash interrupts these steps,
-//! opening the log finishes the roll or starts it again.
+//! **A roll** happens between two batches. First the header of the next segment is made durable in
+//! a spare, then a seal that names it is made durable in the old segment, then the spare is
+//! renamed. If a crash interrupts these steps, opening the log finishes the roll or starts it
+//! again.
 //!
-//! **Opening** reads every segment in order. A segment ends at its seal. The last one ends at the first bytes that are
-//! not the expected record. If a later record says that they were durable, they are damaged, and the log is refused.
-//! Otherwise a crash left them of an unfinished batch, and they are cut. After a cut the record numbers jump, so that
-//! garbage behind the cut never continues the log.
+//! **Opening** reads every segment in order. A segment ends at its seal. The last one ends at the
+//! first bytes that are not the expected record. If a later record says that they were durable,
+//! they are damaged, and the log is refused. Otherwise a crash left them of an unfinished batch,
+//! and they are cut. After a cut the record numbers jump, so that garbage behind the cut never
+//! continues the log.
 //!
-//! **A full disk** must not stop an append halfway. So a spare is always made in advance, and [`Log::admit`] says
-//! before anything is proposed whether the records will fit.
+//! **A full disk** must not stop an append halfway. So a spare is always made in advance, and
+//! [`Log::admit`] says before anything is proposed whether the records will fit.
 //!
 //! Invariants:
 //! * Only the last segment is written; the others are durable.
@@ -39,24 +41,28 @@ use raft::eraftpb::{Entry, HardState};
 
 use super::Log;
 use super::files::{
-    BadHeader, Identity, LOG_FORMAT, SEGMENT_HEADER_SIZE, SegmentHeader, Spare, adopt_anew, io_error, list,
-    open_as_stored, open_file, prepare_spare, promote_spare, remove_segment, retire_segment,
+    BadHeader, Identity, LOG_FORMAT, SEGMENT_HEADER_SIZE, SegmentHeader, Spare, adopt_anew,
+    io_error, list, open_as_stored, open_file, prepare_spare, promote_spare, remove_segment,
+    retire_segment,
 };
 use super::record::{
     CONTROL_RECORD_SIZE, Found, RECORD_HEADER_SIZE, Record, Stamp, claimed_size, decode, to_entry,
 };
 use crate::error::LogError;
 
-/// Bytes kept free in each segment for records that are not entries: truncate, hard state, opened and seal.
+/// Bytes kept free in each segment for records that are not entries: truncate, hard state, opened
+/// and seal.
 pub(super) const CONTROL_ROOM: u64 = 4 * CONTROL_RECORD_SIZE;
 
-/// The maximum number of spares: one for the next roll, and one that a burst left. Others are removed.
+/// The maximum number of spares: one for the next roll, and one that a burst left. Others are
+/// removed.
 const SPARES_MAX: usize = 2;
 
 /// Bytes that are read at once when entries are read back.
 const READ_WINDOW: u64 = 256 << 10;
 
-/// Nanoseconds to wait after a spare could not be made. The disk is full then, and each attempt costs system calls.
+/// Nanoseconds to wait after a spare could not be made. The disk is full then, and each attempt
+/// costs system calls.
 const PREPARE_RETRY_NS: u64 = 500_000_000;
 
 /// How the log is opened.
@@ -206,7 +212,12 @@ impl SegmentedLog {
     // Opening.
 
     /// Reads a segment's header and checks that it continues what was read so far.
-    fn open_segment(&mut self, epoch: u64, name: String, seal: Option<Stamp>) -> Result<(), LogError> {
+    fn open_segment(
+        &mut self,
+        epoch: u64,
+        name: String,
+        seal: Option<Stamp>,
+    ) -> Result<(), LogError> {
         let disk = &*self.config.disk;
         let file = open_as_stored(disk, &name, u64::MAX).map_err(io_error("open", disk, &name))?;
         let header = self.read_header(&*file, &name)?;
@@ -218,7 +229,9 @@ impl SegmentedLog {
             });
         }
         if header.stamp.epoch != epoch {
-            return Err(self.damaged(format!("the header of {name} has epoch {}", header.stamp.epoch)));
+            return Err(
+                self.damaged(format!("the header of {name} has epoch {}", header.stamp.epoch))
+            );
         }
         if self.segments.is_empty() {
             self.next_number = header.first_number;
@@ -226,9 +239,10 @@ impl SegmentedLog {
             self.terms = Terms::new(header.base_index, header.base_term);
             self.hard_state = header.hard_state.clone();
         } else if seal != Some(header.stamp) || header.first_number != self.next_number {
-            return Err(
-                self.damaged(format!("records before {name} are missing, from record {}", self.next_number))
-            );
+            return Err(self.damaged(format!(
+                "records before {name} are missing, from record {}",
+                self.next_number
+            )));
         }
         self.push_segment(&header, name, file);
         Ok(())
@@ -242,11 +256,15 @@ impl SegmentedLog {
             file.read_into(0, &mut bytes).map_err(io_error("read", disk, name))?;
         }
         match SegmentHeader::decode(&bytes) {
-            Ok(header) if header.segment_bytes > size || header.segment_bytes > u64::from(u32::MAX) => {
+            Ok(header)
+                if header.segment_bytes > size || header.segment_bytes > u64::from(u32::MAX) =>
+            {
                 Err(self.damaged(format!("{name} has {size} of {} bytes", header.segment_bytes)))
             }
             Ok(header) => Ok(header),
-            Err(BadHeader::Damaged) => Err(self.damaged(format!("the header of {name} is unreadable"))),
+            Err(BadHeader::Damaged) => {
+                Err(self.damaged(format!("the header of {name} is unreadable")))
+            }
             Err(BadHeader::Format(found)) => {
                 Err(LogError::Format { dir: self.dir(), found, known: LOG_FORMAT })
             }
@@ -292,7 +310,11 @@ impl SegmentedLog {
     fn read_last(&self) -> Result<Vec<u8>, LogError> {
         let segment = self.last_segment();
         let mut bytes = vec![0; segment.capacity as usize];
-        segment.file.read_into(0, &mut bytes).map_err(io_error("read", &*self.config.disk, &segment.name))?;
+        segment.file.read_into(0, &mut bytes).map_err(io_error(
+            "read",
+            &*self.config.disk,
+            &segment.name,
+        ))?;
         Ok(bytes)
     }
 
@@ -306,7 +328,11 @@ impl SegmentedLog {
         }
     }
 
-    fn replay_record(&mut self, found: &Found<'_>, position: usize) -> Result<Option<Stamp>, LogError> {
+    fn replay_record(
+        &mut self,
+        found: &Found<'_>,
+        position: usize,
+    ) -> Result<Option<Stamp>, LogError> {
         match found.record {
             Record::Entry { index, term, .. } => {
                 if index != self.last_index + 1 || term < self.terms.last() {
@@ -324,7 +350,9 @@ impl SegmentedLog {
             }
             Record::Truncate { from, previous_term } => {
                 if from > self.last_index + 1 {
-                    return Err(self.damaged(format!("record {} cuts from entry {from}", found.number)));
+                    return Err(
+                        self.damaged(format!("record {} cuts from entry {from}", found.number))
+                    );
                 }
                 self.cut_from(from, previous_term);
             }
@@ -334,19 +362,27 @@ impl SegmentedLog {
                 return Ok(Some(Stamp { epoch: next_epoch, salt: next_salt }));
             }
             Record::Unknown { kind } => {
-                return Err(self.damaged(format!("record {} is of kind {kind}, unknown here", found.number)));
+                return Err(self
+                    .damaged(format!("record {} is of kind {kind}, unknown here", found.number)));
             }
         }
         Ok(None)
     }
 
-    /// Checks that the missing record at `position` was never durable. Fails if a later record says that it was.
-    fn check_never_synced(&self, bytes: &[u8], position: usize, stamp: Stamp) -> Result<(), LogError> {
+    /// Checks that the missing record at `position` was never durable. Fails if a later record says
+    /// that it was.
+    fn check_never_synced(
+        &self,
+        bytes: &[u8],
+        position: usize,
+        stamp: Stamp,
+    ) -> Result<(), LogError> {
         for at in (position..bytes.len().saturating_sub(RECORD_HEADER_SIZE)).step_by(8) {
             let Some(found) = decode(&bytes[at..], stamp) else { continue };
             if found.number >= self.next_number && found.synced >= self.next_number {
                 return Err(self.damaged(format!(
-                    "record {} at byte {position} of {} is unreadable, and record {} says that it was durable",
+                    "record {} at byte {position} of {} is unreadable, and record {} says that \
+                     it was durable",
                     self.next_number,
                     self.last_segment().name,
                     found.number
@@ -356,7 +392,8 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// Finishes a roll that a crash interrupted after the seal and before the rename of the next segment.
+    /// Finishes a roll that a crash interrupted after the seal and before the rename of the next
+    /// segment.
     fn finish_roll(&mut self, next: Stamp, spares: &mut Vec<String>) -> Result<(), LogError> {
         for at in 0..spares.len() {
             let spare = spares[at].clone();
@@ -372,7 +409,8 @@ impl SegmentedLog {
         Err(self.damaged(format!("segment {} is missing", next.epoch)))
     }
 
-    /// Takes over existing spares. Removes those of another size, because [`Log::admit`] counts on the configured one.
+    /// Takes over existing spares. Removes those of another size, because [`Log::admit`] counts on
+    /// the configured one.
     fn take_spares(&mut self, names: Vec<String>) -> Result<(), LogError> {
         for name in names {
             let disk = &*self.config.disk;
@@ -387,7 +425,8 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// Starts a new range of record numbers and makes durable whatever a killed process left in the page cache.
+    /// Starts a new range of record numbers and makes durable whatever a killed process left in the
+    /// page cache.
     fn write_opened(&mut self) -> Result<(), LogError> {
         if self.position + 2 * CONTROL_RECORD_SIZE > self.last_segment().capacity {
             self.roll()?;
@@ -437,7 +476,8 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// Seals the last segment and begins the next one. Opening relies on the order of these steps: header, seal, name.
+    /// Seals the last segment and begins the next one. Opening relies on the order of these steps:
+    /// header, seal, name.
     fn roll(&mut self) -> Result<(), LogError> {
         let spare = self.take_spare()?;
         let seal_number = self.next_number;
@@ -503,7 +543,8 @@ impl SegmentedLog {
                 }
             }
         }
-        self.preparing = self.preparer.as_ref().is_some_and(|preparer| preparer.orders.try_send(()).is_ok());
+        self.preparing =
+            self.preparer.as_ref().is_some_and(|preparer| preparer.orders.try_send(()).is_ok());
     }
 
     /// Takes over a spare if the preparer has finished one. Waits for it if `wait` is set.
@@ -629,13 +670,18 @@ impl Log for SegmentedLog {
                 &segment.name,
             ))?;
             let entry = match decode(bytes, segment.stamp).map(|found| found.record) {
-                Some(Record::Entry { kind, index: found, term, context, data }) if found == index => {
+                Some(Record::Entry { kind, index: found, term, context, data })
+                    if found == index =>
+                {
                     to_entry(kind, index, term, context, data)
                 }
                 _ => None,
             };
             let entry = entry.ok_or_else(|| {
-                self.damaged(format!("entry {index} at byte {offset} of {} is unreadable", segment.name))
+                self.damaged(format!(
+                    "entry {index} at byte {offset} of {} is unreadable",
+                    segment.name
+                ))
             })?;
             size += (RECORD_HEADER_SIZE + entry.data.len() + entry.context.len()) as u64;
             if size > size_max && !entries.is_empty() {
@@ -680,7 +726,10 @@ impl Log for SegmentedLog {
     fn close(&mut self, hard_state: &HardState) -> Result<(), LogError> {
         self.append(&[], hard_state)?;
         // This cuts nothing. It says which entry is the last one.
-        self.put(&Record::Truncate { from: self.last_index + 1, previous_term: self.terms.last() })?;
+        self.put(&Record::Truncate {
+            from: self.last_index + 1,
+            previous_term: self.terms.last(),
+        })?;
         self.write_out()?;
         self.sync()
     }
@@ -688,7 +737,11 @@ impl Log for SegmentedLog {
     fn sync(&mut self) -> Result<(), LogError> {
         if self.unsynced {
             let segment = self.last_segment();
-            segment.file.sync_data().map_err(io_error("sync", &*self.config.disk, &segment.name))?;
+            segment.file.sync_data().map_err(io_error(
+                "sync",
+                &*self.config.disk,
+                &segment.name,
+            ))?;
             self.unsynced = false;
             self.synced_number = self.next_number - 1;
         }
@@ -730,8 +783,8 @@ impl Log for SegmentedLog {
                 0 => self.terms.base_index,
                 count => oldest.first_index + count as u64 - 1,
             };
-            // The log will begin with the header of the next segment. If entries were cut since it was written, it counts some
-            // that were never committed.
+            // The log will begin with the header of the next segment. If entries were cut since it
+            // was written, it counts some that were never committed.
             if base.max(next.base_index) > index {
                 break;
             }
@@ -753,7 +806,8 @@ impl Log for SegmentedLog {
 
     fn maintain(&mut self) {
         self.poll_preparing(false);
-        // After a roll the old segment is soon recycled. Make a new one only if that takes longer than half a segment.
+        // After a roll the old segment is soon recycled. Make a new one only if that takes longer
+        // than half a segment.
         let waiting = self.rolls > 0 && self.position < self.last_segment().capacity / 2;
         if self.spares.is_empty() && !waiting {
             self.start_preparing();
@@ -767,7 +821,8 @@ impl Log for SegmentedLog {
 
 impl Drop for SegmentedLog {
     fn drop(&mut self) {
-        // Otherwise the spare could appear in a directory that another instance has opened in the meantime.
+        // Otherwise the spare could appear in a directory that another instance has opened in the
+        // meantime.
         if self.preparing {
             self.poll_preparing(true);
         }
@@ -847,7 +902,8 @@ struct Window {
 }
 
 impl Window {
-    /// Returns bytes from the start of a record on. They hold at least the whole record, as far as the file reaches.
+    /// Returns bytes from the start of a record on. They hold at least the whole record, as far as
+    /// the file reaches.
     fn record(&mut self, segment: &Segment, offset: u64) -> io::Result<&[u8]> {
         let held = self.epoch == segment.stamp.epoch && offset >= self.start;
         let at = (offset - self.start.min(offset)) as usize;

@@ -1,7 +1,8 @@
 //! Reads what is left of a damaged log, and makes a new log of it.
 //!
-//! The log is needed only for what the state does not hold durably: the entries after the *checkpoint*, which is the
-//! last entry that the state holds. So most damage costs nothing. To find out, the survey reads on behind the damage.
+//! The log is needed only for what the state does not hold durably: the entries after the
+//! *checkpoint*, which is the last entry that the state holds. So most damage costs nothing. To
+//! find out, the survey reads on behind the damage.
 //!
 //! ```text
 //!  entries  1 ....... 500 XXXX 503 ......... 900 | 901 .......... 1000
@@ -9,13 +10,16 @@
 //!                      holds these entries
 //! ```
 //!
-//! Record numbers ascend by one. So the numbers on both sides of the damage say how many entries it can have held.
+//! Record numbers ascend by one. So the numbers on both sides of the damage say how many entries it
+//! can have held.
 //!
 //! Invariants:
-//! * Among several voters, a log is mended only if the damage can have held neither an entry after the checkpoint nor
-//!   the newest vote. One case is not noticed: after a kill nothing follows the last batch, so damage to it looks like
-//!   a write that the kill cut off. A replica without peers writes another record after each batch.
-//! * The damaged segments keep their names until the new log is durable. A crash at any step does no harm.
+//! * Among several voters, a log is mended only if the damage can have held neither an entry after
+//!   the checkpoint nor the newest vote. One case is not noticed: after a kill nothing follows the
+//!   last batch, so damage to it looks like a write that the kill cut off. A replica without peers
+//!   writes another record after each batch.
+//! * The damaged segments keep their names until the new log is durable. A crash at any step does
+//!   no harm.
 //!
 //! Not here: what happens if entries are lost (see `salvage`).
 
@@ -27,21 +31,25 @@ use raft::eraftpb::{Entry, HardState};
 
 use super::CHECKPOINT_ROWS_MAX;
 use super::files::{
-    SEGMENT_HEADER_SIZE, SegmentHeader, adopt_anew, io_error, list, open_as_stored, open_file, prepare_anew,
+    SEGMENT_HEADER_SIZE, SegmentHeader, adopt_anew, io_error, list, open_as_stored, open_file,
+    prepare_anew,
 };
-use super::record::{Found, RECORD_HEADER_SIZE, Record, Stamp, claimed_size, decode, salt_of, to_entry};
+use super::record::{
+    Found, RECORD_HEADER_SIZE, Record, Stamp, claimed_size, decode, salt_of, to_entry,
+};
 use super::segmented::{CONTROL_ROOM, LogConfig};
 use crate::error::LogError;
 
 /// Stands for any number of entries, when it is unknown how many the damage can have held.
 const UNKNOWN: u64 = u64::MAX;
 
-/// The maximum number of records that are tried to find the salt of a segment whose header is damaged. The first one is
-/// enough, unless it is damaged as well.
+/// The maximum number of records that are tried to find the salt of a segment whose header is
+/// damaged. The first one is enough, unless it is damaged as well.
 const SALT_TRIES_MAX: usize = 64;
 
-/// Entries that are skipped after a cut if the number of lost ones is unknown. The state becomes durable after at most
-/// [`CHECKPOINT_ROWS_MAX`] rows, and every entry that makes an id writes one. As many may be logged while that happens.
+/// Entries that are skipped after a cut if the number of lost ones is unknown. The state becomes
+/// durable after at most [`CHECKPOINT_ROWS_MAX`] rows, and every entry that makes an id writes one.
+/// As many may be logged while that happens.
 const INDEXES_SKIPPED: u64 = 2 * CHECKPOINT_ROWS_MAX;
 
 /// What can be read of a log.
@@ -91,9 +99,11 @@ impl Survey {
             }
             survey.epoch = *epoch;
             let stamp = survey.begin_segment(config, &bytes);
-            seal = stamp.and_then(|stamp| survey.read_segment(&bytes, stamp, Some(*epoch) == newest));
+            seal =
+                stamp.and_then(|stamp| survey.read_segment(&bytes, stamp, Some(*epoch) == newest));
         }
-        // After a crash between a seal and the rename of the next segment, that segment is an empty spare.
+        // After a crash between a seal and the rename of the next segment, that segment is an empty
+        // spare.
         if let Some(next) = seal
             && !listing
                 .spares
@@ -132,7 +142,8 @@ impl Survey {
         self.entries.values().skip(self.kept().count())
     }
 
-    /// Returns how many entries are missing or come after a missing one, or `None` if that is unknown.
+    /// Returns how many entries are missing or come after a missing one, or `None` if that is
+    /// unknown.
     pub(crate) fn lost(&self) -> Option<u64> {
         if self.missing == UNKNOWN {
             return None;
@@ -141,14 +152,15 @@ impl Survey {
         Some(self.last.saturating_add(self.missing).saturating_sub(kept_to))
     }
 
-    /// Returns whether state and log hold everything that was ever acknowledged, or promised to a peer.
+    /// Returns whether state and log hold everything that was ever acknowledged, or promised to a
+    /// peer.
     pub(crate) fn is_whole(&self, is_alone: bool) -> bool {
         let is_certain = self.damaged_to <= self.checkpoint.0 && self.is_vote_known;
         self.lost() == Some(0) && (is_alone || is_certain)
     }
 
-    /// Makes a new log that begins after the checkpoint and holds the kept entries and `more`. Returns the names under
-    /// which the damaged segments are kept.
+    /// Makes a new log that begins after the checkpoint and holds the kept entries and `more`.
+    /// Returns the names under which the damaged segments are kept.
     pub(crate) fn begin_anew(
         &self,
         config: &LogConfig,
@@ -162,8 +174,10 @@ impl Survey {
             hard_state = HardState { term: hard_state.term.max(last_term), ..HardState::default() };
         }
         if let Some(data) = more {
-            hard_state = HardState { term: hard_state.term.max(last_term) + 1, ..HardState::default() };
-            // Services make ids from indexes, and those of lost entries may be in use. So empty entries replace these.
+            hard_state =
+                HardState { term: hard_state.term.max(last_term) + 1, ..HardState::default() };
+            // Services make ids from indexes, and those of lost entries may be in use. So empty
+            // entries replace these.
             let first = self.checkpoint.0 + entries.len() as u64 + 1;
             let index = first + self.lost().unwrap_or(INDEXES_SKIPPED);
             let entry = Entry { index, term: hard_state.term, ..Entry::default() };
@@ -174,7 +188,8 @@ impl Survey {
         let last = self.checkpoint.0 + entries.len() as u64;
         hard_state.commit = hard_state.commit.clamp(self.checkpoint.0, last);
         let records: Vec<Record<'_>> = entries.iter().map(Record::of_entry).collect();
-        let size = SEGMENT_HEADER_SIZE + records.iter().map(Record::size).sum::<u64>() + CONTROL_ROOM;
+        let size =
+            SEGMENT_HEADER_SIZE + records.iter().map(Record::size).sum::<u64>() + CONTROL_ROOM;
         let size = size.next_multiple_of(SEGMENT_HEADER_SIZE).max(config.segment_bytes);
         let first_number = (self.next_number | u64::from(u32::MAX)) + 1;
         let stamp = Stamp { epoch: self.epoch + 1, salt: wire::random::u64() as u32 };
@@ -199,8 +214,8 @@ impl Survey {
 
     fn begin_segment(&mut self, config: &LogConfig, bytes: &[u8]) -> Option<Stamp> {
         let header = SegmentHeader::decode(bytes).ok();
-        let ours =
-            header.filter(|found| found.identity == config.identity && found.stamp.epoch == self.epoch);
+        let ours = header
+            .filter(|found| found.identity == config.identity && found.stamp.epoch == self.epoch);
         let Some(header) = ours else {
             self.lose(UNKNOWN);
             return find_salt(bytes, self.epoch).map(|salt| Stamp { epoch: self.epoch, salt });
@@ -227,7 +242,8 @@ impl Survey {
                 }
                 None => match self.behind_damage(bytes, at, stamp, is_newest) {
                     Some((next, number)) => {
-                        // Numbers jump when the log is opened. Then they do not tell how many records are missing.
+                        // Numbers jump when the log is opened. Then they do not tell how many
+                        // records are missing.
                         let is_same_run = number >> 32 == self.next_number >> 32;
                         self.lose(if is_same_run { number - self.next_number } else { UNKNOWN });
                         (at, self.next_number) = (next, number);
@@ -244,12 +260,20 @@ impl Survey {
         found.number == self.next_number || (is_opening && found.number > self.next_number)
     }
 
-    /// Returns the position and number of the first record behind the missing one at `at`. Returns `None` if the
-    /// missing one was never promised durable, because a crash may leave the last batch unfinished.
-    fn behind_damage(&self, bytes: &[u8], at: usize, stamp: Stamp, is_newest: bool) -> Option<(usize, u64)> {
+    /// Returns the position and number of the first record behind the missing one at `at`. Returns
+    /// `None` if the missing one was never promised durable, because a crash may leave the last
+    /// batch unfinished.
+    fn behind_damage(
+        &self,
+        bytes: &[u8],
+        at: usize,
+        stamp: Stamp,
+        is_newest: bool,
+    ) -> Option<(usize, u64)> {
         let mut next = None;
         for place in (at..bytes.len().saturating_sub(RECORD_HEADER_SIZE)).step_by(8) {
-            let Some(found) = decode(&bytes[place..], stamp).filter(|found| found.number >= self.next_number)
+            let Some(found) =
+                decode(&bytes[place..], stamp).filter(|found| found.number >= self.next_number)
             else {
                 continue;
             };
@@ -313,8 +337,8 @@ impl Survey {
     }
 }
 
-/// Finds the salt of a segment whose header is damaged. A record's checksum is that of its bytes, XORed with the salt.
-/// The next record confirms the salt.
+/// Finds the salt of a segment whose header is damaged. A record's checksum is that of its bytes,
+/// XORed with the salt. The next record confirms the salt.
 fn find_salt(bytes: &[u8], epoch: u64) -> Option<u32> {
     (SEGMENT_HEADER_SIZE as usize..bytes.len().saturating_sub(RECORD_HEADER_SIZE))
         .step_by(8)

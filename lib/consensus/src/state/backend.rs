@@ -1,13 +1,15 @@
-//! The file below redb: blocks are allocated before they are written, pages are checked when they are read, and a
-//! failed sync ends the process.
+//! The file below redb: blocks are allocated before they are written, pages are checked when they
+//! are read, and a failed sync ends the process.
 //!
-//! redb doubles its file, and would find the disk full in the middle of a transaction, or worse, in a late write-back.
-//! Here a growing file is only a longer hole. Each piece is allocated when it is first written, from the reserve if the
-//! disk has nothing left. So redb never gets this error, which it cannot handle, while admission works.
+//! redb doubles its file, and would find the disk full in the middle of a transaction, or worse, in
+//! a late write-back. Here a growing file is only a longer hole. Each piece is allocated when it is
+//! first written, from the reserve if the disk has nothing left. So redb never gets this error,
+//! which it cannot handle, while admission works.
 //!
-//! redb never sees a damaged page (see `platform::pages`), except for a leaf whose rows can still be told apart, where
-//! each row's checksum decides. Damage that is found while the state is opened refuses the start. Later it ends the
-//! process, because redb cannot continue after the error, and the next start says what to do.
+//! redb never sees a damaged page (see `platform::pages`), except for a leaf whose rows can still
+//! be told apart, where each row's checksum decides. Damage that is found while the state is opened
+//! refuses the start. Later it ends the process, because redb cannot continue after the error, and
+//! the next start says what to do.
 //!
 //! Not here: admission (see `space`).
 
@@ -27,7 +29,8 @@ use crate::state::Health;
 /// Bytes that are allocated at once: few calls, little waste in a young file.
 const PIECE: u64 = 1 << 20;
 
-/// Bytes of the reserve that are released at once. More than a piece, because others may take some in the meantime.
+/// Bytes of the reserve that are released at once. More than a piece, because others may take some
+/// in the meantime.
 const RELEASE: u64 = 4 * PIECE;
 
 #[derive(Debug)]

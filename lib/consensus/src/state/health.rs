@@ -5,11 +5,12 @@
 //! | rows | it is opened | what needs a damaged row fails; a replica with peers is rebuilt |
 //! | anything else | the start is refused | the process ends, and the next start is refused |
 //!
-//! A note makes the next start read the whole file. Without it, a page that only some requests need would end the
-//! process again and again.
+//! A note makes the next start read the whole file. Without it, a page that only some requests need
+//! would end the process again and again.
 //!
-//! The damage may be in a row's key. Then a lookup of the right key finds nothing, although the row is there. So once
-//! there are damaged rows, a lookup that finds nothing also checks the neighbouring rows (see `store`).
+//! The damage may be in a row's key. Then a lookup of the right key finds nothing, although the row
+//! is there. So once there are damaged rows, a lookup that finds nothing also checks the
+//! neighbouring rows (see `store`).
 
 use std::io;
 use std::path::Path;
@@ -70,7 +71,8 @@ impl Health {
             let dir = self.disk.name();
             tracing::error!(
                 group = %self.group,
-                "the state file in {dir} is damaged: {damage}. What needs a damaged row fails, all other answers are right. {}",
+                "the state file in {dir} is damaged: {damage}. What needs a damaged row fails, \
+                 all other answers are right. {}",
                 advice_for_rows()
             );
             self.note();
@@ -85,7 +87,8 @@ impl Health {
         let dir = self.disk.name();
         tracing::error!(
             group = %self.group,
-            "the state file in {dir} is damaged: {damage}. No wrong answer was given, and the process ends. {}",
+            "the state file in {dir} is damaged: {damage}. No wrong answer was given, and the \
+             process ends. {}",
             advice(Path::new(&dir))
         );
         self.note();
@@ -93,7 +96,8 @@ impl Health {
     }
 
     fn note(&self) {
-        let noted = self.disk.open(STATE_DAMAGED, OpenMode::Either).and_then(|_| self.disk.sync_names());
+        let noted =
+            self.disk.open(STATE_DAMAGED, OpenMode::Either).and_then(|_| self.disk.sync_names());
         if let Err(error) = noted {
             tracing::error!(group = %self.group, %error, "cannot note that the state file is damaged");
         }

@@ -1,8 +1,10 @@
-//! The state file: the state machine's rows and the index up to which they are applied, in one redb database.
+//! The state file: the state machine's rows and the index up to which they are applied, in one redb
+//! database.
 //!
-//! Each apply batch is one transaction. It holds the rows, the applied index with its term, the state hash and the
-//! membership, so that these always match. The transactions are not durable, because the log is. From time to time an
-//! empty *checkpoint* transaction makes all of them durable. A start replays the log from there.
+//! Each apply batch is one transaction. It holds the rows, the applied index with its term, the
+//! state hash and the membership, so that these always match. The transactions are not durable,
+//! because the log is. From time to time an empty *checkpoint* transaction makes all of them
+//! durable. A start replays the log from there.
 //!
 //! ```text
 //!  table "consensus"   "identity" -> [format, cluster id, raft id, [table names]]
@@ -11,10 +13,12 @@
 //!  every other table   the state machine's
 //! ```
 //!
-//! Both rows are MessagePack arrays behind a row checksum like any other; `docs/formats/state.md` has the bytes.
+//! Both rows are MessagePack arrays behind a row checksum like any other; `docs/formats/state.md`
+//! has the bytes.
 //!
 //! Invariants:
-//! * Every durable transaction asks for quick repair. Without it, the next start after a crash reads the whole file.
+//! * Every durable transaction asks for quick repair. Without it, the next start after a crash
+//!   reads the whole file.
 //! * After an error of redb nothing more is written. The callers abort.
 //!
 //! Not here: when to checkpoint (see `apply`), rows (see `store`).
@@ -33,8 +37,8 @@ use platform::disk::{DiskIo, OpenMode};
 use platform::pages::{DamagedPage, PageChecks};
 use raft::eraftpb::ConfState;
 use redb::{
-    Database, DatabaseError, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase, TableDefinition,
-    WriteTransaction,
+    Database, DatabaseError, Durability, ReadOnlyTable, ReadTransaction, ReadableDatabase,
+    TableDefinition, WriteTransaction,
 };
 use serde::{Deserialize, Serialize};
 use wire::group::Member;
@@ -58,13 +62,15 @@ pub(crate) const STATE: &str = "state.redb";
 /// A state file that a snapshot is being written to.
 pub(crate) const STATE_NEW: &str = "state.new";
 
-/// Bytes of redb's header, which names the roots of the newest durable commit. A commit rewrites it only after
-/// everything that it names was synced (two phases, as quick repair requires). So only the header can show what a
-/// failed sync left in the page cache. Only it is reread from the disk, because rereading gigabytes takes long.
+/// Bytes of redb's header, which names the roots of the newest durable commit. A commit rewrites it
+/// only after everything that it names was synced (two phases, as quick repair requires). So only
+/// the header can show what a failed sync left in the page cache. Only it is reread from the disk,
+/// because rereading gigabytes takes long.
 const HEADER_BYTES: u64 = 4096;
 
 /// The table of this module. No table of a state machine may have this name.
-const CONSENSUS: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("consensus");
+const CONSENSUS: TableDefinition<'static, &'static [u8], &'static [u8]> =
+    TableDefinition::new("consensus");
 const CONSENSUS_NAME: &str = "consensus";
 const IDENTITY: &[u8] = b"identity";
 const PROGRESS: &[u8] = b"progress";
@@ -117,8 +123,9 @@ pub(crate) struct StateFile {
     tables: &'static [Table],
 }
 
-/// The database below a state file and its views. It closes on request, or when its last user is dropped. So views
-/// outlive the file's replacement by a snapshot, but do not keep it open once the group has stopped.
+/// The database below a state file and its views. It closes on request, or when its last user is
+/// dropped. So views outlive the file's replacement by a snapshot, but do not keep it open once the
+/// group has stopped.
 pub(crate) struct StateDb {
     db: RwLock<Option<Database>>,
     length: Arc<AtomicU64>,
@@ -178,10 +185,12 @@ impl StateConfig {
 impl StateFile {
     /// Makes an empty state with its first voters. Durable when it returns.
     pub(crate) fn create(config: &StateConfig) -> Result<StateFile, OpenError> {
-        let state = StateFile { db: open_database(config, STATE, OpenMode::Fresh)?, tables: config.tables };
+        let state =
+            StateFile { db: open_database(config, STATE, OpenMode::Fresh)?, tables: config.tables };
         let voters = config.voters.iter().map(|member| member.raft_id).collect();
         let conf_state = ConfState { voters, ..ConfState::default() };
-        let progress = Progress { conf_state, members: config.voters.clone(), ..Progress::default() };
+        let progress =
+            Progress { conf_state, members: config.voters.clone(), ..Progress::default() };
         let outcome = state.write_durably(|txn| {
             put_row(txn, IDENTITY, &identity_row(config))?;
             put_progress(txn, &progress)
@@ -190,18 +199,27 @@ impl StateFile {
         Ok(state)
     }
 
-    /// Opens an existing state, checks that it belongs to this replica, and returns how far it has come.
+    /// Opens an existing state, checks that it belongs to this replica, and returns how far it has
+    /// come.
     pub(crate) fn open(config: &StateConfig) -> Result<(StateFile, Progress), OpenError> {
         remove_unfinished(config)?;
-        let was_damaged = Health::was_damaged(&*config.disk).map_err(io_error("list", &*config.disk, ""))?;
+        let was_damaged =
+            Health::was_damaged(&*config.disk).map_err(io_error("list", &*config.disk, ""))?;
         if was_damaged {
             check_pages(config)?;
         }
-        let state =
-            StateFile { db: open_database(config, STATE, OpenMode::Existing)?, tables: config.tables };
-        let found: IdentityRow = state.get_row(IDENTITY).map_err(|error| unusable(config, error))?;
+        let state = StateFile {
+            db: open_database(config, STATE, OpenMode::Existing)?,
+            tables: config.tables,
+        };
+        let found: IdentityRow =
+            state.get_row(IDENTITY).map_err(|error| unusable(config, error))?;
         if found.format != STATE_FORMAT {
-            return Err(OpenError::Format { path: config.path(), found: found.format, known: STATE_FORMAT });
+            return Err(OpenError::Format {
+                path: config.path(),
+                found: found.format,
+                known: STATE_FORMAT,
+            });
         }
         let identity = Identity { cluster_id: found.cluster_id, raft_id: found.raft_id };
         if identity != config.identity {
@@ -286,10 +304,13 @@ impl StateFile {
         Ok(())
     }
 
-    /// Accepts a stored list of tables that is a beginning of the program's, because an upgrade appends tables.
+    /// Accepts a stored list of tables that is a beginning of the program's, because an upgrade
+    /// appends tables.
     fn adopt_tables(&self, config: &StateConfig, found: &[String]) -> Result<(), OpenError> {
         let known: Vec<&str> = config.tables.iter().map(Table::name).collect();
-        if !known.iter().zip(found).all(|(known, found)| known == found) || found.len() > known.len() {
+        if !known.iter().zip(found).all(|(known, found)| known == found)
+            || found.len() > known.len()
+        {
             let what = format!("it has tables {found:?}, this program knows {known:?}");
             return Err(damaged(config, what));
         }
@@ -379,7 +400,8 @@ fn progress_of(row: ProgressRow) -> Progress {
 
 fn put_row(txn: &WriteTransaction, row_key: &[u8], row: &impl Serialize) -> Result<(), StoreError> {
     let value = message_pack::encode(row);
-    txn.open_table(CONSENSUS)?.insert(row_key, seal_row(CONSENSUS_NAME, row_key, &value).as_slice())?;
+    txn.open_table(CONSENSUS)?
+        .insert(row_key, seal_row(CONSENSUS_NAME, row_key, &value).as_slice())?;
     Ok(())
 }
 
@@ -421,7 +443,11 @@ fn page_checks(config: &StateConfig) -> PageChecks {
     })
 }
 
-fn open_database(config: &StateConfig, name: &str, mode: OpenMode) -> Result<Arc<StateDb>, OpenError> {
+fn open_database(
+    config: &StateConfig,
+    name: &str,
+    mode: OpenMode,
+) -> Result<Arc<StateDb>, OpenError> {
     let length = Arc::new(AtomicU64::new(0));
     let health = Arc::new(Health::new(&config.group, &config.disk));
     let opened = match mode {
@@ -441,10 +467,15 @@ fn open_database(config: &StateConfig, name: &str, mode: OpenMode) -> Result<Arc
                 health.clone(),
             )
         })
-        .map_err(|source| OpenError::Io { action: "open", path: config.dir().join(name), source })?;
+        .map_err(|source| OpenError::Io {
+            action: "open",
+            path: config.dir().join(name),
+            source,
+        })?;
     let opened = Database::builder()
         .set_cache_size(config.cache_bytes)
-        // Every durable commit allows a quick repair. If redb needs a full one, the file is damaged.
+        // Every durable commit allows a quick repair. If redb needs a full one, the file is
+        // damaged.
         .set_repair_callback(|session| session.abort())
         .create_with_backend(backend);
     match opened {
@@ -487,7 +518,12 @@ mod tests {
 
     fn member() -> Member {
         let address = wire::host::HostPort::new("om1:9002").unwrap();
-        Member { raft_id: 1, incarnation: uuid::Uuid::from_u128(6), node: "om1".to_owned(), address }
+        Member {
+            raft_id: 1,
+            incarnation: uuid::Uuid::from_u128(6),
+            node: "om1".to_owned(),
+            address,
+        }
     }
 
     fn config(disk: &SimulatedDisk, tables: &'static [Table]) -> StateConfig {
@@ -579,7 +615,10 @@ mod tests {
                 let (state, found) = StateFile::open(&config(&disk, TABLES)).unwrap();
                 assert_eq!((believed.applied_index, found.applied_index), (1, 3));
                 let view = state.view().unwrap();
-                assert!(view.contains(FRUIT, b"apple").unwrap() && view.contains(FRUIT, b"cherry").unwrap());
+                assert!(
+                    view.contains(FRUIT, b"apple").unwrap()
+                        && view.contains(FRUIT, b"cherry").unwrap()
+                );
                 assert!(!view.contains(FRUIT, b"banana").unwrap());
             }
         }
@@ -605,7 +644,8 @@ mod tests {
 
     type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
-    /// Returns a state of some hundred pages as a kill would leave it, with rows of several checkpoints.
+    /// Returns a state of some hundred pages as a kill would leave it, with rows of several
+    /// checkpoints.
     fn killed() -> (Vec<u8>, Contents) {
         let (mut images, rows) = checkpoints();
         (images.pop().unwrap(), rows)
@@ -660,7 +700,8 @@ mod tests {
             found.insert(row_key.to_vec(), value.to_vec());
             ControlFlow::Continue(())
         });
-        let failed = |error: StoreError| assert!(matches!(error, StoreError::Corrupt { .. }), "{error:?}");
+        let failed =
+            |error: StoreError| assert!(matches!(error, StoreError::Corrupt { .. }), "{error:?}");
         for (row_key, value) in expected {
             match view.get(FRUIT, row_key) {
                 Ok(found) => assert_eq!(found.as_ref(), Some(value)),
@@ -710,7 +751,8 @@ mod tests {
         let (image, rows) = killed();
         assert_eq!(open_damaged(&image, &rows), Outcome::Right);
         let mut outcomes = BTreeMap::<_, u32>::new();
-        // Three kinds of damage to each page would take a minute, so this tries some 120 of these cases.
+        // Three kinds of damage to each page would take a minute, so this tries some 120 of these
+        // cases.
         let cases = 3 * (image.len() / 4096);
         for number in (0..cases).step_by(cases / 360 * 3 + 1) {
             let mut damaged = image.clone();
@@ -726,14 +768,17 @@ mod tests {
         assert!(outcomes.len() == 3 && outcomes.values().all(|count| *count > 5), "{outcomes:?}");
     }
 
-    /// A disk may acknowledge a write and lose it. Each row of such an old page fits its own checksum.
+    /// A disk may acknowledge a write and lose it. Each row of such an old page fits its own
+    /// checksum.
     #[test]
     fn an_older_page_is_not_served() {
         let (mut images, rows) = checkpoints();
         let image = images.pop().unwrap();
         let mut outcomes = BTreeMap::<_, u32>::new();
         for older in images.iter().skip(2) {
-            for (number, (page, now)) in older.chunks(4096).zip(image.chunks(4096)).enumerate().skip(1) {
+            for (number, (page, now)) in
+                older.chunks(4096).zip(image.chunks(4096)).enumerate().skip(1)
+            {
                 if page[0] == 1 && page != now {
                     let mut damaged = image.clone();
                     damaged[number * 4096..][..4096].copy_from_slice(page);
@@ -761,14 +806,14 @@ mod tests {
         }
         let (state, progress) = StateFile::open(&config(&disk, TABLES)).unwrap();
         let txn = state.begin().unwrap();
-        let mut batch =
-            WriteBatch::new(&txn, TABLES, progress.state_hash).beside_damage(state.database().health());
-        let is_damaged =
-            |error: StoreError| matches!(error, StoreError::Corrupt { row_key, .. } if row_key == b"bbnana");
+        let mut batch = WriteBatch::new(&txn, TABLES, progress.state_hash)
+            .beside_damage(state.database().health());
+        let is_damaged = |error: StoreError| matches!(error, StoreError::Corrupt { row_key, .. } if row_key == b"bbnana");
         assert!(batch.get(FRUIT, b"banana").is_err_and(is_damaged));
         assert!(batch.put(FRUIT, b"banana", b"new").is_err_and(is_damaged));
         assert!(batch.delete(FRUIT, b"banana").is_err_and(is_damaged));
-        // Otherwise a damaged row at the end of a table with ascending keys would refuse every new row.
+        // Otherwise a damaged row at the end of a table with ascending keys would refuse every new
+        // row.
         assert_eq!(batch.get(FRUIT, b"blueberry").unwrap(), None);
         batch.put(FRUIT, b"blueberry", b"value").unwrap();
         assert!(batch.delete(FRUIT, b"blueberry").unwrap());
@@ -788,7 +833,8 @@ mod tests {
         let (image, rows) = killed();
         // All bits that no checksum covers, and some of the rest.
         for bit in (0..32 * 8).chain((32 * 8..320 * 8).step_by(97)) {
-            // This bit selects the checkpoint before the last one, from which the log can be replayed too.
+            // This bit selects the checkpoint before the last one, from which the log can be
+            // replayed too.
             if bit != 9 * 8 {
                 let mut damaged = image.clone();
                 damaged[bit / 8] ^= 1 << (bit % 8);
@@ -800,7 +846,9 @@ mod tests {
     #[test]
     fn a_file_of_another_length_is_refused() {
         let (image, rows) = killed();
-        for length in [0, 9, 4096, image.len() / 2, image.len() / 2 + 7, image.len() + 1, image.len() * 2] {
+        for length in
+            [0, 9, 4096, image.len() / 2, image.len() / 2 + 7, image.len() + 1, image.len() * 2]
+        {
             let mut damaged = image.clone();
             damaged.resize(length, 0);
             assert_ne!(open_damaged(&damaged, &rows), Outcome::RowsFail, "{length} bytes");
@@ -838,15 +886,14 @@ mod tests {
         let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
             text,
-            "9bcd012c029201cfffffffffffffffff9101909090c2c2919401c41000000000000000000000000000000006a36f6d31\
-             a86f6d313a393030329107"
+            "9bcd012c029201cfffffffffffffffff9101909090c2c2919401c41000000000000000000000000000000006a36f6d31a86f6d313a393030329107"
         );
         let back: ProgressRow = message_pack::decode(&bytes).unwrap();
         assert_eq!((back.applied_index, back.state_hash), (300, (1, u64::MAX)));
         // Rows from before members were stored.
         let old = [
-            0x99, 0xcd, 1, 0x2c, 2, 0x92, 1, 0xcf, 255, 255, 255, 255, 255, 255, 255, 255, 0x91, 1, 0x90,
-            0x90, 0x90, 0xc2, 0xc2,
+            0x99, 0xcd, 1, 0x2c, 2, 0x92, 1, 0xcf, 255, 255, 255, 255, 255, 255, 255, 255, 0x91, 1,
+            0x90, 0x90, 0x90, 0xc2, 0xc2,
         ];
         let back: ProgressRow = message_pack::decode(&old).unwrap();
         assert!(back.voters == [1] && back.members.is_empty() && back.former.is_empty());

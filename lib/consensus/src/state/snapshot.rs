@@ -1,4 +1,5 @@
-//! Snapshots: all rows at one applied index as a stream of bytes, and a state file made from such a stream.
+//! Snapshots: all rows at one applied index as a stream of bytes, and a state file made from such a
+//! stream.
 //!
 //! ```text
 //!  head    "FZSNAPSH" | version u32 | length u32 | MessagePack | crc32c u32
@@ -7,21 +8,23 @@
 //!  end     2 u8 | rows u64 | state hash u128 | crc32c of the record u32
 //! ```
 //!
-//! The stream may be cut into pieces anywhere. Each row carries its checksum from the state file, which covers the
-//! table's name and the row key. The end carries the number of rows and the state hash. A receiver trusts nothing else.
+//! The stream may be cut into pieces anywhere. Each row carries its checksum from the state file,
+//! which covers the table's name and the row key. The end carries the number of rows and the state
+//! hash. A receiver trusts nothing else.
 //!
-//! The sender computes the hash again while it reads. If the rows do not give the stored hash, the database is wrong
-//! and must never spread, so [`SnapshotError::Unsound`] ends the sender.
+//! The sender computes the hash again while it reads. If the rows do not give the stored hash, the
+//! database is wrong and must never spread, so [`SnapshotError::Unsound`] ends the sender.
 //!
-//! The receiver writes a new file beside the state file, and [`ReceivedSnapshot::install`] renames it. So after a crash
-//! at any step there is either the old state or the complete new one, with its `installed` mark.
+//! The receiver writes a new file beside the state file, and [`ReceivedSnapshot::install`] renames
+//! it. So after a crash at any step there is either the old state or the complete new one, with its
+//! `installed` mark.
 //!
 //! Invariants:
 //! * Before the rename the new file is complete and durable.
 //! * One receiver at a time ([`ReceiverSlot`]).
 //!
-//! Not here: when a snapshot is sent (see `driver::snapshots`), how it comes in (see `incoming`), what the log does
-//! about it (see `driver::install`).
+//! Not here: when a snapshot is sent (see `driver::snapshots`), how it comes in (see `incoming`),
+//! what the log does about it (see `driver::install`).
 
 use std::io;
 use std::ops::ControlFlow;
@@ -39,8 +42,8 @@ use wire::group::Member;
 use wire::message_pack;
 
 use super::{
-    IDENTITY, Progress, STATE, STATE_NEW, StateConfig, StateDb, StateFile, identity_row, open_database,
-    put_progress, put_row, view_of,
+    IDENTITY, Progress, STATE, STATE_NEW, StateConfig, StateDb, StateFile, identity_row,
+    open_database, put_progress, put_row, view_of,
 };
 use crate::error::{OpenError, SnapshotError, StoreError};
 use crate::store::{ReadView, Rows, Table, WriteBatch, row_hash, seal_row, unseal_row};
@@ -56,10 +59,12 @@ pub(crate) const SNAPSHOT_PIECE_BYTES: usize = 256 << 10;
 /// The maximum size of a head in bytes. It holds the names of tables and members.
 pub(crate) const SNAPSHOT_HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum bytes of a row's key and value. A command has at most 1 MiB, and a row hardly more than a command.
+/// The maximum bytes of a row's key and value. A command has at most 1 MiB, and a row hardly more
+/// than a command.
 const ROW_BYTES_MAX: usize = 4 << 20;
 
-/// A snapshot is given up when the state file has grown to this many times its size: its view keeps pages from reuse.
+/// A snapshot is given up when the state file has grown to this many times its size: its view keeps
+/// pages from reuse.
 const GROWTH_FACTOR_MAX: u64 = 2;
 
 /// Bytes that the file must have grown by as well, because a small file may double.
@@ -313,7 +318,8 @@ impl Drop for Taken {
     }
 }
 
-/// Receives a snapshot. Blocking. If it is dropped before [`SnapshotReceiver::finish`], it leaves nothing behind.
+/// Receives a snapshot. Blocking. If it is dropped before [`SnapshotReceiver::finish`], it leaves
+/// nothing behind.
 pub(crate) struct SnapshotReceiver {
     file: NewFile,
     head: SnapshotHead,
@@ -339,7 +345,8 @@ struct NewFile {
 
 impl NewFile {
     fn check_room(&self, free_min: u64) -> Result<(), SnapshotError> {
-        let room = self.config.disk.room().map_err(io_failed("look at the room of", &self.config))?;
+        let room =
+            self.config.disk.room().map_err(io_failed("look at the room of", &self.config))?;
         if room.available < free_min {
             return Err(SnapshotError::File(OpenError::Full { dir: self.config.dir() }));
         }
@@ -357,8 +364,8 @@ impl Drop for NewFile {
 }
 
 impl SnapshotReceiver {
-    /// Begins to receive the snapshot with this head, for the replica of `config`. Gives up rather than leave the disk
-    /// with less than `free_min` bytes.
+    /// Begins to receive the snapshot with this head, for the replica of `config`. Gives up rather
+    /// than leave the disk with less than `free_min` bytes.
     pub(crate) fn begin(
         config: StateConfig,
         slot: &ReceiverSlot,
@@ -416,12 +423,14 @@ impl SnapshotReceiver {
     /// Takes a row off the front. Returns false if it is not complete yet.
     fn take_row(&mut self) -> Result<bool, SnapshotError> {
         let Some(header) = self.partial.get(..ROW_HEADER) else { return Ok(false) };
-        let word =
-            |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes")) as usize;
+        let word = |at: usize| {
+            u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes")) as usize
+        };
         let index = usize::from(u16::from_le_bytes([header[1], header[2]]));
         let (key_size, stored_size) = (word(3), word(7));
         let config = &self.file.config;
-        let table = config.tables.get(index).copied().ok_or_else(|| damaged("a row is of no table"))?;
+        let table =
+            config.tables.get(index).copied().ok_or_else(|| damaged("a row is of no table"))?;
         if key_size + stored_size > ROW_BYTES_MAX {
             return Err(damaged("a row is too long"));
         }
@@ -453,7 +462,8 @@ impl SnapshotReceiver {
         let state_hash = u128::from_le_bytes(end[9..25].try_into().expect("sixteen bytes"));
         let _ = self.partial.split_to(END_SIZE);
         self.write_rows()?;
-        if rows != self.rows || state_hash != self.state_hash || state_hash != self.head.state_hash {
+        if rows != self.rows || state_hash != self.state_hash || state_hash != self.head.state_hash
+        {
             return Err(damaged("its rows are not those that were sent"));
         }
         self.ended = true;
@@ -463,7 +473,8 @@ impl SnapshotReceiver {
     fn write_rows(&mut self) -> Result<(), SnapshotError> {
         self.file.check_room(self.free_min)?;
         let mut txn = self.db.begin_write()?;
-        txn.set_durability(Durability::None).map_err(|error| StoreError::from(redb::Error::from(error)))?;
+        txn.set_durability(Durability::None)
+            .map_err(|error| StoreError::from(redb::Error::from(error)))?;
         let mut batch = WriteBatch::new(&txn, self.file.config.tables, self.state_hash);
         for (table, row_key, value) in self.waiting.drain(..) {
             batch.begin_entry();
@@ -487,7 +498,8 @@ impl SnapshotReceiver {
         put_row(&txn, IDENTITY, &identity_row(&self.file.config))?;
         put_progress(&txn, &progress)?;
         txn.commit().map_err(StoreError::from)?;
-        // Only now all of it is on the disk. The earlier checks did not see what the cache still held.
+        // Only now all of it is on the disk. The earlier checks did not see what the cache still
+        // held.
         self.file.check_room(self.free_min)?;
         // Closing writes once more. The sync after it makes that durable too.
         self.db.close();
@@ -499,7 +511,8 @@ impl SnapshotReceiver {
     }
 }
 
-/// A complete and durable snapshot that is not in use yet. If it is dropped, it leaves nothing behind.
+/// A complete and durable snapshot that is not in use yet. If it is dropped, it leaves nothing
+/// behind.
 pub(crate) struct ReceivedSnapshot {
     file: NewFile,
     progress: Progress,
@@ -511,8 +524,8 @@ impl ReceivedSnapshot {
         &self.progress
     }
 
-    /// Replaces the state by this snapshot and opens it. Views of the old state stay valid. An error may come after the
-    /// rename, so the caller must not continue with the old state.
+    /// Replaces the state by this snapshot and opens it. Views of the old state stay valid. An
+    /// error may come after the rename, so the caller must not continue with the old state.
     pub(crate) fn install(mut self) -> Result<(StateFile, Progress), SnapshotError> {
         self.file.keep = true;
         let config = &self.file.config;
@@ -527,7 +540,10 @@ fn damaged(what: &str) -> SnapshotError {
     SnapshotError::Damaged(what.to_owned())
 }
 
-fn io_failed(action: &'static str, config: &StateConfig) -> impl FnOnce(io::Error) -> SnapshotError + use<> {
+fn io_failed(
+    action: &'static str,
+    config: &StateConfig,
+) -> impl FnOnce(io::Error) -> SnapshotError + use<> {
     let path = PathBuf::from(config.disk.name()).join(STATE_NEW);
     move |source| SnapshotError::File(OpenError::Io { action, path, source })
 }

@@ -1,4 +1,5 @@
-//! A small state machine for the tests: one register per name, and counters that are written once per batch.
+//! A small state machine for the tests: one register per name, and counters that are written once
+//! per batch.
 
 #![allow(dead_code, reason = "each test uses its part")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -10,12 +11,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use consensus::{Entry, Group, GroupConfig, ReadView, Rows, StateMachine, StoreError, Table, WriteBatch};
+use consensus::{
+    Entry, Group, GroupConfig, ReadView, Rows, StateMachine, StoreError, Table, WriteBatch,
+};
 
 pub(crate) const REGISTER: Table = Table::new(0, "register");
 pub(crate) const COUNTER: Table = Table::new(1, "counter");
 
-/// Commands: `set NAME VALUE` returns the entry's index, `get NAME` the value, `del NAME` whether there was one.
+/// Commands: `set NAME VALUE` returns the entry's index, `get NAME` the value, `del NAME` whether
+/// there was one.
 pub(crate) struct Registers {
     /// How many registers were set, by first letter, and are not written to the counters yet.
     counted: BTreeMap<u8, u64>,
@@ -39,10 +43,15 @@ impl StateMachine for Registers {
 
     const TABLES: &'static [Table] = &[REGISTER, COUNTER];
 
-    fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<String, StoreError> {
+    fn apply(
+        &mut self,
+        batch: &mut WriteBatch<'_>,
+        entry: Entry<'_>,
+    ) -> Result<String, StoreError> {
         let text = std::str::from_utf8(entry.command).unwrap();
         let mut words = text.splitn(3, ' ');
-        let (verb, name, value) = (words.next().unwrap(), words.next().unwrap(), words.next().unwrap_or(""));
+        let (verb, name, value) =
+            (words.next().unwrap(), words.next().unwrap(), words.next().unwrap_or(""));
         let old = batch.get(REGISTER, name.as_bytes())?;
         match verb {
             "set" => {

@@ -1,7 +1,8 @@
 //! A network in memory for groups of several replicas. Messages wait until the test delivers them.
 //!
-//! Time passes only by [`Net::tick`], so the test decides what happens in which order, and no clock does. Each replica
-//! runs as a simulated node. Its loops are tasks on the test's own thread, which have run when a round is over.
+//! Time passes only by [`Net::tick`], so the test decides what happens in which order, and no clock
+//! does. Each replica runs as a simulated node. Its loops are tasks on the test's own thread, which
+//! have run when a round is over.
 
 #![allow(dead_code, reason = "each test uses its part")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -91,11 +92,13 @@ impl PeerTransport for End {
         let (endpoint, fault, held) = {
             let mut wires = self.wires.lock().unwrap();
             let is_cut = wires.cut.contains(&(self.from, to.raft_id));
-            let Some(endpoint) = wires.endpoints.get(&to.raft_id).filter(|_| !is_cut).cloned() else {
+            let Some(endpoint) = wires.endpoints.get(&to.raft_id).filter(|_| !is_cut).cloned()
+            else {
                 return Err(Failure::new(Status::Retry, "the way is cut"));
             };
             wires.snapshots.push((self.from, to.raft_id, head.clone()));
-            let fault = (!wires.snapshot_faults.is_empty()).then(|| wires.snapshot_faults.remove(0));
+            let fault =
+                (!wires.snapshot_faults.is_empty()).then(|| wires.snapshot_faults.remove(0));
             (endpoint, fault, wires.held.subscribe())
         };
         let mut head = head.to_vec();
@@ -110,7 +113,11 @@ impl PeerTransport for End {
 }
 
 /// Cuts a snapshot into short pieces, which wait while snapshots are held.
-fn faulty(body: SnapshotStream, fault: Option<SnapshotFault>, held: watch::Receiver<bool>) -> SnapshotStream {
+fn faulty(
+    body: SnapshotStream,
+    fault: Option<SnapshotFault>,
+    held: watch::Receiver<bool>,
+) -> SnapshotStream {
     let pieces = body.flat_map(|piece| {
         let piece = piece.unwrap();
         let short: Vec<_> = piece.chunks(PIECE_BYTES).map(Bytes::copy_from_slice).collect();
@@ -121,7 +128,9 @@ fn faulty(body: SnapshotStream, fault: Option<SnapshotFault>, held: watch::Recei
         _ => usize::MAX,
     };
     let end = match fault {
-        Some(SnapshotFault::Broken(_)) => Some(Err(Failure::new(Status::Unknown, "the connection broke"))),
+        Some(SnapshotFault::Broken(_)) => {
+            Some(Err(Failure::new(Status::Unknown, "the connection broke")))
+        }
         _ => None,
     };
     let pieces = pieces.take(limit).enumerate().then(move |(number, piece)| {
@@ -194,12 +203,14 @@ impl Net {
     pub(crate) fn start_wrong(&mut self, raft_id: u64) -> Group<Registers> {
         let config = self.config(raft_id);
         let node = Some(u32::try_from(raft_id).unwrap());
-        let group = platform::node::enter(node, || Group::open(config, Registers::wrong()).unwrap());
+        let group =
+            platform::node::enter(node, || Group::open(config, Registers::wrong()).unwrap());
         self.wires.lock().unwrap().endpoints.insert(raft_id, group.clone());
         group
     }
 
-    /// Opens a copy of a replica's directory, as the next start of its process would, and returns the outcome.
+    /// Opens a copy of a replica's directory, as the next start of its process would, and returns
+    /// the outcome.
     pub(crate) fn open_again(&mut self, raft_id: u64) -> Result<(), consensus::OpenError> {
         let copy = self.copy(raft_id);
         let mut config = self.config(raft_id);
@@ -330,8 +341,8 @@ impl Net {
         self.dirs[&raft_id].path()
     }
 
-    /// Ends a replica without notice, as `kill -9` does, and starts it again. Its open files live on in this process,
-    /// so it comes back in a copy of its directory.
+    /// Ends a replica without notice, as `kill -9` does, and starts it again. Its open files live
+    /// on in this process, so it comes back in a copy of its directory.
     pub(crate) fn kill(&mut self, raft_id: u64) -> Group<Registers> {
         platform::node::kill(u32::try_from(raft_id).unwrap());
         self.wires.lock().unwrap().endpoints.remove(&raft_id);
@@ -352,7 +363,8 @@ impl Net {
         let (mut batches, endpoints, cut, twice) = {
             let mut wires = self.wires.lock().unwrap();
             let batches = std::mem::take(&mut wires.queue);
-            let batches = if wires.backwards { batches.into_iter().rev().collect() } else { batches };
+            let batches =
+                if wires.backwards { batches.into_iter().rev().collect() } else { batches };
             (batches, wires.endpoints.clone(), wires.cut.clone(), wires.twice)
         };
         let any = !batches.is_empty();
@@ -428,7 +440,9 @@ impl Net {
             let endpoints = self.wires.lock().unwrap().endpoints.clone();
             let among: Vec<_> = ids.iter().filter_map(|id| endpoints.get(id).cloned()).collect();
             let newest = among.iter().map(|group| group.status().term).max()?;
-            among.into_iter().find(|group| group.status().is_leader && group.status().term == newest)
+            among
+                .into_iter()
+                .find(|group| group.status().is_leader && group.status().term == newest)
         })
         .await
     }
@@ -439,7 +453,9 @@ impl Net {
             let all: Vec<_> = ids.iter().map(|id| self.group(*id).status()).collect();
             let newest = all.iter().map(|status| status.log_last_index).max()?;
             let same = all.iter().all(|status| status.applied_index == newest);
-            same.then(|| assert!(all.iter().all(|status| status.state_hash == all[0].state_hash), "{all:?}"))
+            same.then(|| {
+                assert!(all.iter().all(|status| status.state_hash == all[0].state_hash), "{all:?}")
+            })
         })
         .await;
     }

@@ -98,7 +98,9 @@ impl PeerEndpoint for FakeGroup {
 
 /// Serves a router until the test's runtime ends.
 pub(crate) fn listen(listener: TcpListener, router: Router) -> JoinHandle<()> {
-    tokio::spawn(async move { serve(listener, None, router, std::future::pending()).await.unwrap() })
+    tokio::spawn(
+        async move { serve(listener, None, router, std::future::pending()).await.unwrap() },
+    )
 }
 
 /// Serves a group on a free port.

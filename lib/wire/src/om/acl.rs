@@ -51,16 +51,16 @@ pub struct Acl {
 }
 
 impl Acl {
-    /// Returns whether the list grants anything to everybody or to all users. `BlockPublicAcls` refuses such
-    /// a list, and `IgnorePublicAcls` ignores it.
+    /// Returns whether the list grants anything to everybody or to all users. `BlockPublicAcls`
+    /// refuses such a list, and `IgnorePublicAcls` ignores it.
     pub fn is_public(&self) -> bool {
         self.grants
             .iter()
             .any(|(grantee, _)| matches!(grantee, Grantee::AllUsers | Grantee::AuthenticatedUsers))
     }
 
-    /// Returns the position of the first grant that gives the permission to the user, or to everybody if no
-    /// user is given.
+    /// Returns the position of the first grant that gives the permission to the user, or to
+    /// everybody if no user is given.
     pub fn grant_for(&self, user_id: Option<&str>, wanted: Permission) -> Option<usize> {
         self.position(wanted, |grantee| grantee.includes(user_id))
     }
@@ -114,7 +114,11 @@ mod tests {
             (Grantee::AuthenticatedUsers, true),
             (Grantee::AllUsers, true),
         ] {
-            assert_eq!(acl(&[(grantee.clone(), Permission::Write)]).is_public(), is_public, "{grantee:?}");
+            assert_eq!(
+                acl(&[(grantee.clone(), Permission::Write)]).is_public(),
+                is_public,
+                "{grantee:?}"
+            );
         }
         assert!(!acl(&[]).is_public());
     }
@@ -127,7 +131,8 @@ mod tests {
             (Grantee::AllUsers, Permission::Read),
         ]);
         let bytes = crate::message_pack::encode(&acl);
-        let expected = "91929281a455736572a175ab46756c6c436f6e74726f6c92a8416c6c5573657273a452656164";
+        let expected =
+            "91929281a455736572a175ab46756c6c436f6e74726f6c92a8416c6c5573657273a452656164";
         assert_eq!(hex::encode(&bytes), expected);
         assert_eq!(crate::message_pack::decode::<Acl>(&bytes).unwrap(), acl);
     }

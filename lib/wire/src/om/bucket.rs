@@ -51,8 +51,9 @@ pub struct BucketInfo {
     /// What was set on it.
     #[serde(default)]
     pub settings: BucketSettings,
-    /// The name of the bucket itself, if `name` is a link to it. It never changes for one `id`. Only the answer to
-    /// [`GetBucket`] has it, because replies to commands are stored and must keep their bytes when a log is replayed.
+    /// The name of the bucket itself, if `name` is a link to it. It never changes for one `id`.
+    /// Only the answer to [`GetBucket`] has it, because replies to commands are stored and must
+    /// keep their bytes when a log is replayed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<BucketName>,
 }
@@ -63,7 +64,8 @@ impl BucketInfo {
         self.source.as_ref().unwrap_or(&self.name)
     }
 
-    /// Names the bucket in calls that were permitted by this configuration. Servers themselves call without an access key.
+    /// Names the bucket in calls that were permitted by this configuration. Servers themselves call
+    /// without an access key.
     pub fn reference(&self, authority: Authority) -> BucketRef {
         let Authority { access_key, access_version } = authority;
         BucketRef {
@@ -80,7 +82,8 @@ impl BucketInfo {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(from = "StoredSettings", into = "StoredSettings")]
 pub struct BucketSettings {
-    /// The kinds of configuration documents that it has, in order. Asking for others is unnecessary.
+    /// The kinds of configuration documents that it has, in order. Asking for others is
+    /// unnecessary.
     pub documents: Vec<ConfigKind>,
     /// Its versioning. None if it was never set.
     pub versioning: Option<Versioning>,
@@ -100,9 +103,9 @@ impl BucketSettings {
     }
 }
 
-/// The encoding of [`BucketSettings`]. Before buckets could be versioned, it was the list of documents, and it
-/// still is for buckets that are not. So a command writes the same bytes as in former versions of the program.
-/// Replicas compare them.
+/// The encoding of [`BucketSettings`]. Before buckets could be versioned, it was the list of
+/// documents, and it still is for buckets that are not. So a command writes the same bytes as in
+/// former versions of the program. Replicas compare them.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum StoredSettings {
@@ -113,8 +116,12 @@ enum StoredSettings {
 impl From<BucketSettings> for StoredSettings {
     fn from(settings: BucketSettings) -> Self {
         match settings {
-            BucketSettings { documents, versioning: None, lock: None } => Self::Documents(documents),
-            BucketSettings { documents, versioning, lock } => Self::All(documents, versioning, lock),
+            BucketSettings { documents, versioning: None, lock: None } => {
+                Self::Documents(documents)
+            }
+            BucketSettings { documents, versioning, lock } => {
+                Self::All(documents, versioning, lock)
+            }
         }
     }
 }
@@ -122,8 +129,12 @@ impl From<BucketSettings> for StoredSettings {
 impl From<StoredSettings> for BucketSettings {
     fn from(stored: StoredSettings) -> Self {
         match stored {
-            StoredSettings::Documents(documents) => Self { documents, versioning: None, lock: None },
-            StoredSettings::All(documents, versioning, lock) => Self { documents, versioning, lock },
+            StoredSettings::Documents(documents) => {
+                Self { documents, versioning: None, lock: None }
+            }
+            StoredSettings::All(documents, versioning, lock) => {
+                Self { documents, versioning, lock }
+            }
         }
     }
 }
@@ -146,7 +157,8 @@ pub struct CreateBucket {
     /// The caller's access key.
     #[serde(default)]
     pub authority: Authority,
-    /// What most new buckets do not need. It is then not encoded, as in earlier versions of the program.
+    /// What most new buckets do not need. It is then not encoded, as in earlier versions of the
+    /// program.
     #[serde(default, skip_serializing_if = "NewBucketOptions::is_default")]
     pub options: NewBucketOptions,
 }
@@ -154,7 +166,8 @@ pub struct CreateBucket {
 /// See [`CreateBucket::options`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct NewBucketOptions {
-    /// Set if the bucket gets an object lock, and so versioning: the key of version ids if the cluster has none yet.
+    /// Set if the bucket gets an object lock, and so versioning: the key of version ids if the
+    /// cluster has none yet.
     pub lock: Option<VersionIdKey>,
     /// The documents of its first configuration, such as its tags.
     pub documents: Vec<(ConfigKind, ByteBuf)>,

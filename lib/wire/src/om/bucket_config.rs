@@ -1,10 +1,11 @@
 //! The documents of a bucket's configuration: CORS rules, tags, a policy and so on. A
 //! bucket has at most one of each kind.
 //!
-//! Gateways write and read them. OM stores their bytes and does not look into them. docs/design/0012 says why. Only its
-//! lifecycle worker reads one of them.
+//! Gateways write and read them. OM stores their bytes and does not look into them.
+//! docs/design/0012 says why. Only its lifecycle worker reads one of them.
 //!
-//! Not here: settings that OM uses itself. They are fields of the bucket ([`BucketInfo`](super::BucketInfo)).
+//! Not here: settings that OM uses itself. They are fields of the bucket
+//! ([`BucketInfo`](super::BucketInfo)).
 
 use std::borrow::Cow;
 use std::fmt;
@@ -17,17 +18,21 @@ use super::{BucketRef, WriteContext};
 /// The maximum length of a kind's name in bytes.
 const KIND_BYTES_MAX: usize = 32;
 
-/// The kind of a document, such as `cors`. Its name has 1 to 32 lower-case letters, digits and hyphens.
+/// The kind of a document, such as `cors`. Its name has 1 to 32 lower-case letters, digits and
+/// hyphens.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ConfigKind(Cow<'static, str>);
 
-/// The kind of the document with the bucket's lifecycle rules: a [`Lifecycle`](crate::lifecycle::Lifecycle).
+/// The kind of the document with the bucket's lifecycle rules: a
+/// [`Lifecycle`](crate::lifecycle::Lifecycle).
 pub static LIFECYCLE: ConfigKind = ConfigKind::from_static("lifecycle");
 
 /// The error that a text is not the name of a [`ConfigKind`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the name of a configuration has 1 to {KIND_BYTES_MAX} lower-case letters, digits and hyphens")]
+#[error(
+    "the name of a configuration has 1 to {KIND_BYTES_MAX} lower-case letters, digits and hyphens"
+)]
 pub struct ConfigKindError;
 
 impl ConfigKind {
@@ -87,8 +92,8 @@ pub struct GetBucketConfig {
 
 /// Creates or replaces a document, and raises the bucket's `config_version`.
 ///
-/// This is refused if the configuration has changed since `bucket` was read. So a caller who changes a part
-/// of a document does not undo a change that another gateway made in the meantime.
+/// This is refused if the configuration has changed since `bucket` was read. So a caller who
+/// changes a part of a document does not undo a change that another gateway made in the meantime.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutBucketConfig {
     /// The session and number of this command.

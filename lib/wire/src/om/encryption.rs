@@ -1,7 +1,9 @@
-//! Server-side encryption: what is stored with an object, and the keys by which OM seals the keys of objects.
+//! Server-side encryption: what is stored with an object, and the keys by which OM seals the keys
+//! of objects.
 //!
-//! Each encrypted object has a random *data key*. It is stored *sealed*, which means encrypted by another key: the client's
-//! own or an *encryption key* of OM. The material of encryption keys never leaves OM.
+//! Each encrypted object has a random *data key*. It is stored *sealed*, which means encrypted by
+//! another key: the client's own or an *encryption key* of OM. The material of encryption keys
+//! never leaves OM.
 //!
 //! Not here: how bytes are encrypted (gateway), where they are stored ([`crate::segments`]).
 
@@ -10,8 +12,8 @@ use serde_bytes::ByteBuf;
 
 use crate::clock::UnixMs;
 
-/// The name of the encryption key that every cluster has. It is made when it is needed first. Names that operators choose
-/// have no slash.
+/// The name of the encryption key that every cluster has. It is made when it is needed first. Names
+/// that operators choose have no slash.
 pub const CLUSTER_ENCRYPTION_KEY: &str = "aws/s3";
 
 /// The key by which the bytes of an object are encrypted (AES-256).
@@ -39,7 +41,8 @@ pub enum DataKeyHolder {
     Named {
         /// The name of the key.
         key: String,
-        /// Whether the client or the bucket asked for a bucket key. That changes nothing here, but clients get it back.
+        /// Whether the client or the bucket asked for a bucket key. That changes nothing here, but
+        /// clients get it back.
         has_bucket_key: bool,
     },
 }
@@ -111,6 +114,7 @@ pub struct EncryptionKeyInfo {
     pub versions: u32,
     /// When the latest version was added.
     pub rotated_ms: UnixMs,
-    /// Whether it is sealed under this cluster's key. Otherwise the objects that it encrypts cannot be read.
+    /// Whether it is sealed under this cluster's key. Otherwise the objects that it encrypts cannot
+    /// be read.
     pub is_readable: bool,
 }

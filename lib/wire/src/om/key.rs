@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::{
-    Acl, BucketRef, Encryption, Judged, KeySettings, Rejection, Retention, UserId, VersionName, WriteContext,
+    Acl, BucketRef, Encryption, Judged, KeySettings, Rejection, Retention, UserId, VersionName,
+    WriteContext,
 };
 use crate::block::{BlockEntry, BlockToken, ContainerLocation, Replication};
 use crate::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
@@ -30,8 +31,8 @@ pub struct KeyHead {
     pub storage_class: StorageClass,
     /// The algorithm and kind of the checksum that the client sent or asked for.
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    /// The version, if it has an id. None if its id is `null`, and then not encoded, as in earlier versions of the
-    /// program.
+    /// The version, if it has an id. None if its id is `null`, and then not encoded, as in earlier
+    /// versions of the program.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<VersionId>,
 }
@@ -43,7 +44,8 @@ impl KeyHead {
     }
 }
 
-/// The content headers and user metadata that S3 stores with an object, as the client sent them, and its encryption.
+/// The content headers and user metadata that S3 stores with an object, as the client sent them,
+/// and its encryption.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct KeyAttributes {
     /// Content-Type.
@@ -60,10 +62,11 @@ pub struct KeyAttributes {
     pub expires: Option<String>,
     /// x-amz-website-redirect-location.
     pub website_redirect: Option<String>,
-    /// The x-amz-meta-* headers in the order of the request. Names are in lower case and without the prefix.
+    /// The x-amz-meta-* headers in the order of the request. Names are in lower case and without
+    /// the prefix.
     pub user_metadata: Vec<(String, String)>,
-    /// How the object's bytes are encrypted. None if they are not, and then not encoded, as in earlier versions of the
-    /// program.
+    /// How the object's bytes are encrypted. None if they are not, and then not encoded, as in
+    /// earlier versions of the program.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
 }
@@ -94,9 +97,9 @@ pub struct KeyInfo {
     pub replication: Replication,
     /// The write that owns its blocks.
     pub write_id: WriteId,
-    /// The checksums of the parts, joined in object order. Their algorithm is that of `head.checksum`.
-    /// Empty if the object has no parts, if the client asked for no algorithm, or if they are longer
-    /// than `PART_CHECKSUM_BYTES_MAX`.
+    /// The checksums of the parts, joined in object order. Their algorithm is that of
+    /// `head.checksum`. Empty if the object has no parts, if the client asked for no algorithm, or
+    /// if they are longer than `PART_CHECKSUM_BYTES_MAX`.
     #[serde(default)]
     pub part_checksums: ByteBuf,
     /// Tags, retention, legal hold and ACL.
@@ -161,12 +164,15 @@ pub enum WriteCondition {
 }
 
 impl WriteCondition {
-    /// Decides whether a client's condition holds for a key with this ETag, or for a missing key. Conditions that name a
-    /// [`Judged`] version are not checked here.
+    /// Decides whether a client's condition holds for a key with this ETag, or for a missing key.
+    /// Conditions that name a [`Judged`] version are not checked here.
     pub fn decide(&self, current: Option<Etag>) -> Result<(), Rejection> {
         let holds = match (self, current) {
             (Self::None | Self::IfUnchanged(_) | Self::IfNoncurrent { .. }, _) => true,
-            (Self::IfPresent | Self::IfMatch(_) | Self::IfNoneMatch { must_exist: true, .. }, None) => {
+            (
+                Self::IfPresent | Self::IfMatch(_) | Self::IfNoneMatch { must_exist: true, .. },
+                None,
+            ) => {
                 return Err(Rejection::NoSuchKey);
             }
             (Self::IfAbsent | Self::IfNoneMatch { .. }, None) | (Self::IfPresent, Some(_)) => true,
@@ -270,8 +276,8 @@ pub struct DeleteKeys {
     pub bucket: BucketRef,
     /// The keys and their conditions, at most [`DELETE_KEYS_PER_COMMAND`].
     pub keys: Vec<(KeyName, WriteCondition)>,
-    /// The version of each key that is deleted for good. None deletes the key, which adds a delete marker in a versioned
-    /// bucket. Empty if no version is named at all.
+    /// The version of each key that is deleted for good. None deletes the key, which adds a delete
+    /// marker in a versioned bucket. Empty if no version is named at all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub versions: Vec<Option<DeletedVersion>>,
 }
@@ -300,8 +306,8 @@ pub struct KeysDeleted {
     pub markers: Vec<Option<VersionName>>,
 }
 
-/// The maximum number of keys in a [`DeleteKeys`]. Each key may need several of the 512 rows that a command
-/// can write. Callers divide larger requests.
+/// The maximum number of keys in a [`DeleteKeys`]. Each key may need several of the 512 rows that a
+/// command can write. Callers divide larger requests.
 pub const DELETE_KEYS_PER_COMMAND: usize = 64;
 /// The same in a bucket that was ever versioned, where a deletion changes more rows.
 pub const DELETE_VERSIONS_PER_COMMAND: usize = 32;
@@ -356,8 +362,8 @@ pub struct CopyOptions {
     pub acl: Option<Acl>,
 }
 
-/// The encoding of [`CopyOptions`]. Before keys had versions and tags, it was the checksum, and it still is if
-/// nothing else is set.
+/// The encoding of [`CopyOptions`]. Before keys had versions and tags, it was the checksum, and it
+/// still is if nothing else is set.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum StoredOptions {
@@ -403,7 +409,9 @@ impl From<CopyOptions> for StoredOptions {
 impl From<StoredOptions> for CopyOptions {
     fn from(stored: StoredOptions) -> Self {
         match stored {
-            StoredOptions::Checksum(checksum) => Self { checksum: Some(checksum), ..Self::default() },
+            StoredOptions::Checksum(checksum) => {
+                Self { checksum: Some(checksum), ..Self::default() }
+            }
             StoredOptions::All(checksum, version, tags, retention, legal_hold) => {
                 Self { checksum, version, tags, retention, legal_hold, acl: None }
             }
@@ -421,8 +429,8 @@ impl CopyOptions {
     }
 }
 
-/// Asks whether a body of this length would exceed a quota of the bucket or its volume. Gateways ask this
-/// before they read the body. The quota is checked again when the key is committed.
+/// Asks whether a body of this length would exceed a quota of the bucket or its volume. Gateways
+/// ask this before they read the body. The quota is checked again when the key is committed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckQuota {
     /// The bucket.

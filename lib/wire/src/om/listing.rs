@@ -15,7 +15,8 @@ pub struct ListKeys {
     /// Names that contain this after the prefix are combined into common prefixes.
     /// If empty, all names are listed.
     pub delimiter: String,
-    /// Only names and common prefixes after this one. If it is a common prefix, all names in it are skipped.
+    /// Only names and common prefixes after this one. If it is a common prefix, all names in it are
+    /// skipped.
     pub after: String,
     /// The maximum number of entries, common prefixes included.
     pub max: u32,

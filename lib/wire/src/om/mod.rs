@@ -1,11 +1,11 @@
 //! Calls of the Ozone Manager (OM), which stores the namespace.
 //!
-//! Writes have a [`WriteContext`], so that a repeated request takes effect only once and gets the same
-//! answer. Calls about a bucket have a [`BucketRef`]. The gateway checks permissions with cached data, and OM
-//! refuses the call if that data is outdated.
+//! Writes have a [`WriteContext`], so that a repeated request takes effect only once and gets the
+//! same answer. Calls about a bucket have a [`BucketRef`]. The gateway checks permissions with
+//! cached data, and OM refuses the call if that data is outdated.
 //!
-//! Not here: operators' calls ([`crate::operator`]), commands in the Raft log (meta's `command`), the
-//! layout of rows (meta's `schema`).
+//! Not here: operators' calls ([`crate::operator`]), commands in the Raft log (meta's `command`),
+//! the layout of rows (meta's `schema`).
 
 mod acl;
 mod bucket;
@@ -38,12 +38,12 @@ use crate::call::service_calls;
 use crate::group::{GroupInfo, MembershipChange};
 use crate::ids::{SessionId, WriteId};
 use crate::operator::{
-    ConfirmTime, ContainerKeys, CreateNamespaceBucket, CreateVolume, DamagedKeyDeleted, DamagedRows,
-    DeleteDamagedKey, DeleteNamespaceBucket, DeleteVolume, GetGroup, GetLifecycle, GetOmOverview, KeyBlocks,
-    KeyOfBlock, LifecyclePreview, LifecycleStatus, ListContainerKeys, ListDamagedRows, ListKeysOfBlocks,
-    ListNamespaceBuckets, ListVolumes, NamespaceBucket, OmOverview, PauseLifecycle, PreviewLifecycle,
-    SetBucketQuota, SetDefaultReplication, SetVolume, TimeConfirmed, TransferLeadership, VolumeInfo,
-    WhereKey,
+    ConfirmTime, ContainerKeys, CreateNamespaceBucket, CreateVolume, DamagedKeyDeleted,
+    DamagedRows, DeleteDamagedKey, DeleteNamespaceBucket, DeleteVolume, GetGroup, GetLifecycle,
+    GetOmOverview, KeyBlocks, KeyOfBlock, LifecyclePreview, LifecycleStatus, ListContainerKeys,
+    ListDamagedRows, ListKeysOfBlocks, ListNamespaceBuckets, ListVolumes, NamespaceBucket,
+    OmOverview, PauseLifecycle, PreviewLifecycle, SetBucketQuota, SetDefaultReplication, SetVolume,
+    TimeConfirmed, TransferLeadership, VolumeInfo, WhereKey,
 };
 use crate::scm::Degraded;
 use serde_bytes::ByteBuf;

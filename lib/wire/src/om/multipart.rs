@@ -4,7 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BucketRef, Encryption, KeyAttributes, KeySettings, UserInfo, VersionName, WriteCondition, WriteContext,
+    BucketRef, Encryption, KeyAttributes, KeySettings, UserInfo, VersionName, WriteCondition,
+    WriteContext,
 };
 use crate::block::{BlockEntry, Replication};
 use crate::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
@@ -32,7 +33,8 @@ pub struct CreateUpload {
     pub attributes: KeyAttributes,
     /// The checksum algorithm and kind that the client asked for.
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    /// What many uploads do not need. It is then not encoded, as in earlier versions of the program.
+    /// What many uploads do not need. It is then not encoded, as in earlier versions of the
+    /// program.
     #[serde(default, skip_serializing_if = "UploadOptions::is_default")]
     pub options: UploadOptions,
 }

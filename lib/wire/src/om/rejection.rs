@@ -87,7 +87,8 @@ pub enum Rejection {
         /// The actual size in bytes.
         actual: u64,
     },
-    /// The session has ended, and its unused blocks are being deleted. The gateway must open another one.
+    /// The session has ended, and its unused blocks are being deleted. The gateway must open
+    /// another one.
     #[error("the session has ended")]
     SessionEnded,
     /// A block of the commit is not on loan to this session. It was never lent, or OM has taken

@@ -1,7 +1,7 @@
 //! Sessions of gateways, and the block ids that OM lends them.
 //!
-//! A session numbers its commands, so that a repeated command takes effect only once and gets the same
-//! answer. When a session ends, OM refuses its commits and takes back its loans.
+//! A session numbers its commands, so that a repeated command takes effect only once and gets the
+//! same answer. When a session ends, OM refuses its commits and takes back its loans.
 //!
 //! Not here: how OM gets the ids that it lends ([`crate::scm`]).
 
@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::block::{BlockToken, Pipeline, Replication};
 use crate::host::HostPort;
-use crate::ids::{BlockId, ContainerId, DatanodeId, Generation, LoanId, LocalId, SessionId, WriteId};
+use crate::ids::{
+    BlockId, ContainerId, DatanodeId, Generation, LoanId, LocalId, SessionId, WriteId,
+};
 
 /// The session that sends a command, and the command's number. A repeat with the
 /// same numbers gets the same answer.
@@ -19,7 +21,8 @@ pub struct WriteContext {
     pub session: SessionId,
     /// The command's number. It increases by one with each command of the session.
     pub sequence: u64,
-    /// The gateway has received the answers to all commands with lower numbers, so OM forgets these answers.
+    /// The gateway has received the answers to all commands with lower numbers, so OM forgets these
+    /// answers.
     pub acknowledged: u64,
 }
 
@@ -35,7 +38,8 @@ impl WriteContext {
 pub struct OpenSession {
     /// A random value from the caller. A repeat with the same nonce returns the same session.
     pub nonce: [u8; 16],
-    /// The address at which other nodes reach the gateway. None if the caller is none, or the only one.
+    /// The address at which other nodes reach the gateway. None if the caller is none, or the only
+    /// one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<HostPort>,
 }
@@ -66,7 +70,8 @@ pub struct TakeLoan {
     pub replication: Replication,
     /// The number of ids, at most `LOAN_IDS_MAX`.
     pub count: u16,
-    /// Containers that should not be used, because their datanodes refused a write (full or closing).
+    /// Containers that should not be used, because their datanodes refused a write (full or
+    /// closing).
     pub avoid: Vec<ContainerId>,
     /// Datanodes that failed recently. OM avoids pipelines with them if it can.
     #[serde(default)]
@@ -104,8 +109,8 @@ pub struct ReleaseBlocks {
     pub loan: Option<LoanId>,
 }
 
-/// Reports that some replicas did not acknowledge a gateway's blocks. OM has SCM exclude these replicas and
-/// ends the container's lease. The blocks may be committed only if the answer is
+/// Reports that some replicas did not acknowledge a gateway's blocks. OM has SCM exclude these
+/// replicas and ends the container's lease. The blocks may be committed only if the answer is
 /// [`Degraded::Accepted`](crate::scm::Degraded::Accepted).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DegradeBlocks {
@@ -121,16 +126,16 @@ pub struct DegradeBlocks {
     pub failed: Vec<DatanodeId>,
 }
 
-/// Asks where containers are now, because a reader did not find them or could not reach their datanodes. OM
-/// asks SCM and does not use its cache.
+/// Asks where containers are now, because a reader did not find them or could not reach their
+/// datanodes. OM asks SCM and does not use its cache.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefreshLocations {
     /// The containers, at most `LAYOUT_PAGE_ENTRIES_MAX`.
     pub containers: Vec<ContainerId>,
 }
 
-/// Asks for new read tokens, because a download may take longer than a token is valid. Fails with `NotFound`
-/// if one of the blocks has been deleted.
+/// Asks for new read tokens, because a download may take longer than a token is valid. Fails with
+/// `NotFound` if one of the blocks has been deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewTokens {
     /// The blocks and the lengths of the whole blocks in bytes, at most `LAYOUT_PAGE_ENTRIES_MAX`.

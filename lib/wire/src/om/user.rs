@@ -1,6 +1,7 @@
 //! Users and access keys.
 //!
-//! Secrets never leave OM. A gateway only gets keys that verify signatures of one day, region and service.
+//! Secrets never leave OM. A gateway only gets keys that verify signatures of one day, region and
+//! service.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,20 +35,22 @@ impl std::fmt::Debug for Secret {
 /// The caller's access key, for calls that are not about a bucket. A
 /// [`BucketRef`](super::BucketRef) has the same fields.
 ///
-/// The default has no access key. It is used for anonymous requests and for what a server does by itself.
+/// The default has no access key. It is used for anonymous requests and for what a server does by
+/// itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Authority {
     /// The access key that signed the request. It is empty for anonymous requests.
     pub access_key: String,
-    /// The version of the users and keys with which the gateway checked the signature. OM refuses the call if
-    /// the access key or its user has changed since then.
+    /// The version of the users and keys with which the gateway checked the signature. OM refuses
+    /// the call if the access key or its user has changed since then.
     pub access_version: u64,
 }
 
 /// Who created an access key. This decides who may delete it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum KeyOrigin {
-    /// The configuration. The key is deleted if it is no longer in the configuration when the server starts.
+    /// The configuration. The key is deleted if it is no longer in the configuration when the
+    /// server starts.
     #[default]
     Configuration,
     /// An API call. The key stays until another call deletes it.
@@ -68,7 +71,8 @@ pub struct PutUser {
     pub origin: KeyOrigin,
 }
 
-/// Deletes the access keys that came from the configuration and are no longer in it. Other keys stay.
+/// Deletes the access keys that came from the configuration and are no longer in it. Other keys
+/// stay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetainAccessKeys {
     /// The access keys in the configuration.

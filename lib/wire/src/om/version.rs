@@ -1,8 +1,9 @@
-//! Versions of keys, and what can be changed of a version after it was written: its tags, retention and legal hold.
+//! Versions of keys, and what can be changed of a version after it was written: its tags, retention
+//! and legal hold.
 //!
-//! While a bucket's versioning is enabled, each write of a key adds a version with an id, and a deletion adds a *delete
-//! marker*. The version with the id `null` is the one that was written before versioning was enabled or while it was
-//! suspended. A key has at most one.
+//! While a bucket's versioning is enabled, each write of a key adds a version with an id, and a
+//! deletion adds a *delete marker*. The version with the id `null` is the one that was written
+//! before versioning was enabled or while it was suspended. A key has at most one.
 //!
 //! Not here: ids as clients see them ([`crate::version_id`]).
 
@@ -70,7 +71,8 @@ impl RetentionPeriod {
     }
 }
 
-/// The object lock of a bucket. Once a bucket has it, it keeps it, and its versioning stays enabled.
+/// The object lock of a bucket. Once a bucket has it, it keeps it, and its versioning stays
+/// enabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ObjectLock {
     /// The retention of new versions that name none.
@@ -116,7 +118,8 @@ pub enum SettingsChange {
     Acl(Option<Acl>),
 }
 
-/// A version as it was when a gateway decided about it. Its owner, tags and ACL are then known to be the same.
+/// A version as it was when a gateway decided about it. Its owner, tags and ACL are then known to
+/// be the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Judged {
     /// The version.
@@ -146,8 +149,8 @@ pub struct ChangeSettings {
     pub change: SettingsChange,
     /// As in [`DeletedVersion`](super::DeletedVersion).
     pub judged_ms: Option<UnixMs>,
-    /// What permission was decided by, if that depended on the object. If it has changed since, the call fails with
-    /// `ObjectChanged`.
+    /// What permission was decided by, if that depended on the object. If it has changed since, the
+    /// call fails with `ObjectChanged`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub judged: Option<Judged>,
 }
@@ -172,7 +175,8 @@ pub struct SetBucketVersioning {
     pub id_key: VersionIdKey,
 }
 
-/// PutObjectLockConfiguration: gives a versioned bucket an object lock, or changes its default retention.
+/// PutObjectLockConfiguration: gives a versioned bucket an object lock, or changes its default
+/// retention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetObjectLock {
     /// Session and number.
@@ -202,7 +206,8 @@ impl DeleteMarker {
 }
 
 impl VersionName {
-    /// Returns the name of a version with this [`KeyHead::version`] that was committed at this time.
+    /// Returns the name of a version with this [`KeyHead::version`] that was committed at this
+    /// time.
     pub fn of(version: Option<VersionId>, modified_ms: UnixMs) -> Self {
         version.map_or(Self::Null, |version| Self::Id(version.at(modified_ms)))
     }

@@ -1,7 +1,8 @@
-//! Damages random rows of a key with versions. After an operator has deleted what is damaged, all that could be read must
-//! still be there, and every invariant must hold.
+//! Damages random rows of a key with versions. After an operator has deleted what is damaged, all
+//! that could be read must still be there, and every invariant must hold.
 //!
-//! Not here: locked versions (see `locks`), which keep their data, and rows that OM finds by itself.
+//! Not here: locked versions (see `locks`), which keep their data, and rows that OM finds by
+//! itself.
 
 use std::ops::ControlFlow;
 
@@ -12,7 +13,9 @@ use wire::om::{Rejection, VersionName};
 
 use super::model::{self, key_name};
 use super::versions::{Op, Pair};
-use crate::schema::{KEY, NULL_VERSION, SHARED_WRITE, VERSION, VersionRow, key_row_key, versions_prefix};
+use crate::schema::{
+    KEY, NULL_VERSION, SHARED_WRITE, VERSION, VersionRow, key_row_key, versions_prefix,
+};
 use crate::state::{Reply, RowsExt, Stop, damage, end_of, version};
 
 fn op() -> impl Strategy<Value = Op> {

@@ -1,9 +1,9 @@
-//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_4.txt`, one sample
-//! per line.
+//! Checks that this version writes the committed bytes: `tests/fixtures/{rows,commands}_4.txt`, one
+//! sample per line.
 //!
-//! A change of the encoding fails here. If the change is intended (an appended field), keep the old file,
-//! because its bytes must decode for ever (`tests/format_om.rs`), and give the new file the next number.
-//! `UPDATE_FORMATS=1` writes the files.
+//! A change of the encoding fails here. If the change is intended (an appended field), keep the old
+//! file, because its bytes must decode for ever (`tests/format_om.rs`), and give the new file the
+//! next number. `UPDATE_FORMATS=1` writes the files.
 
 use std::fmt::Write;
 
@@ -17,11 +17,12 @@ use wire::ids::{
 use wire::limits::PART_BYTES_MIN;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    AbortUpload, BucketRef, ChangeSettings, CompleteUpload, CompletedPart, ConfigKind, CopyKey, CopyOptions,
-    CreateBucket, CreateUpload, DataKeyHolder, DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion,
-    Encryption, EncryptionKeyChange, Judged, KeyAttributes, KeyOrigin, ObjectLock, PutBucketConfig,
-    ReleaseBlocks, RetentionMode, RetentionPeriod, SetBucketVersioning, SetObjectLock, SettingsChange,
-    StorageClass, UserId, VersionName, WriteCondition, WriteContext,
+    AbortUpload, BucketRef, ChangeSettings, CompleteUpload, CompletedPart, ConfigKind, CopyKey,
+    CopyOptions, CreateBucket, CreateUpload, DataKeyHolder, DeleteBucket, DeleteBucketConfig,
+    DeleteKeys, DeletedVersion, Encryption, EncryptionKeyChange, Judged, KeyAttributes, KeyOrigin,
+    ObjectLock, PutBucketConfig, ReleaseBlocks, RetentionMode, RetentionPeriod,
+    SetBucketVersioning, SetObjectLock, SettingsChange, StorageClass, UserId, VersionName,
+    WriteCondition, WriteContext,
 };
 use wire::version_id::VersionIdKey;
 
@@ -58,7 +59,8 @@ fn commands() -> Vec<Command> {
     let upload = WriteId { session: SESSION, sequence: 10 };
     let big = |local| entry_of(block_id(7, local), PART_BYTES_MIN);
     let checksum = Some((ChecksumAlgorithm::Crc64Nvme, ChecksumKind::FullObject));
-    let mut commit = commit_key(context(3), bucket.clone(), "a/key", vec![entry_of(block_id(7, 1), 300)]);
+    let mut commit =
+        commit_key(context(3), bucket.clone(), "a/key", vec![entry_of(block_id(7, 1), 300)]);
     commit.attributes = attributes();
     commit.checksum = Some((ChecksumAlgorithm::Sha256, ChecksumKind::Composite));
     commit.checksums = vec![Checksum::full(ChecksumAlgorithm::Crc32, vec![1, 2, 3, 4])];
@@ -94,7 +96,11 @@ fn commands() -> Vec<Command> {
         key: key("multi"),
         upload,
         parts: [1, 2]
-            .map(|part| CompletedPart { part, etag: Some(etag_of_size(PART_BYTES_MIN)), checksum: None })
+            .map(|part| CompletedPart {
+                part,
+                etag: Some(etag_of_size(PART_BYTES_MIN)),
+                checksum: None,
+            })
             .into(),
         condition: WriteCondition::IfMatch(Etag { md5: [0xaa; 16], parts: 3 }),
         expected: None,
@@ -105,11 +111,16 @@ fn commands() -> Vec<Command> {
     let keys = vec![(key("long"), WriteCondition::IfPresent), (key("none"), WriteCondition::None)];
     let versioned = BucketRef { config_version: 4, ..bucket.clone() };
     let again = copy.clone();
-    let mut encrypted =
-        commit_key(context(29), versioned.clone(), "encrypted", vec![entry_of(block_id(7, 13), 328)]);
+    let mut encrypted = commit_key(
+        context(29),
+        versioned.clone(),
+        "encrypted",
+        vec![entry_of(block_id(7, 13), 328)],
+    );
     encrypted.size = 300;
     let holder = DataKeyHolder::Named { key: "reports".into(), has_bucket_key: true };
-    encrypted.attributes.encryption = Some(Encryption { holder, sealed: ByteBuf::from(vec![6; 5]) });
+    encrypted.attributes.encryption =
+        Some(Encryption { holder, sealed: ByteBuf::from(vec![6; 5]) });
     vec![
         command::OpenSession { nonce: [9; 16], gateway: "g1:9002".parse().ok() }.into(),
         lease(),
@@ -126,7 +137,8 @@ fn commands() -> Vec<Command> {
         commit.into(),
         commit_key(context(4), bucket.clone(), "long", long).into(),
         copy.into(),
-        DeleteKeys { context: context(6), bucket: bucket.clone(), keys, versions: Vec::new() }.into(),
+        DeleteKeys { context: context(6), bucket: bucket.clone(), keys, versions: Vec::new() }
+            .into(),
         create(10, "multi").into(),
         commit_part(context(11), bucket.clone(), "multi", upload, 1, vec![big(9)]).into(),
         commit_part(context(12), bucket.clone(), "multi", upload, 2, vec![big(10)]).into(),
@@ -150,10 +162,19 @@ fn commands() -> Vec<Command> {
         }
         .into(),
         create(18, "open\0end").into(),
-        ReleaseBlocks { context: context(19), blocks: vec![block_id(7, 12)], loan: Some(LoanId(99)) }.into(),
-        command::ExpireLoans { loans: vec![(ContainerId(7), LocalId(1))], taken_before_ms: 5 }.into(),
-        command::ExpireUploads { rows: vec![ByteBuf::from(13u64.to_be_bytes())], completed_before_ms: 5 }
+        ReleaseBlocks {
+            context: context(19),
+            blocks: vec![block_id(7, 12)],
+            loan: Some(LoanId(99)),
+        }
+        .into(),
+        command::ExpireLoans { loans: vec![(ContainerId(7), LocalId(1))], taken_before_ms: 5 }
             .into(),
+        command::ExpireUploads {
+            rows: vec![ByteBuf::from(13u64.to_be_bytes())],
+            completed_before_ms: 5,
+        }
+        .into(),
         command::BeginHandover {
             freed_before_ms: u64::MAX,
             count_max: 240,
@@ -293,9 +314,14 @@ fn commands() -> Vec<Command> {
             source: Some((name("hive"), name("tables"))),
         }
         .into(),
-        SetDefaultReplication { bucket: Some(name("link")), replication: Some(Replication::One) }.into(),
-        SetBucketQuota { volume: name("hive"), name: name("tables"), quota: Quota { bytes: None, ..quota } }
+        SetDefaultReplication { bucket: Some(name("link")), replication: Some(Replication::One) }
             .into(),
+        SetBucketQuota {
+            volume: name("hive"),
+            name: name("tables"),
+            quota: Quota { bytes: None, ..quota },
+        }
+        .into(),
         DeleteNamespaceBucket { volume: name("hive"), name: name("none") }.into(),
         DeleteVolume { name: name("none") }.into(),
         command::RetireContainer { container: ContainerId(1234) }.into(),
@@ -334,7 +360,11 @@ fn commands() -> Vec<Command> {
                         }),
                     },
                 )),
-                removed: LifecycleCounts { objects: 1, object_bytes: 300, ..LifecycleCounts::default() },
+                removed: LifecycleCounts {
+                    objects: 1,
+                    object_bytes: 300,
+                    ..LifecycleCounts::default()
+                },
             },
         }
         .into(),
@@ -371,11 +401,14 @@ fn further_rows(core: &mut Core) {
     core.store.write(|batch| {
         for (ordinal, work) in works.into_iter().enumerate() {
             let row = WorkRow { queued_ms: 1_000_000, work };
-            batch.put(schema::WORK, &schema::work_row_key(0, 1000, ordinal as u32), &encode(&row)).unwrap();
+            batch
+                .put(schema::WORK, &schema::work_row_key(0, 1000, ordinal as u32), &encode(&row))
+                .unwrap();
         }
         let inline_key = schema::key_row_key(BucketId(3), b"inline");
         let row_key = schema::key_row_key(BucketId(3), b"a/key");
-        let mut row = KeyRow::decode(&row_key, &batch.get(schema::KEY, &row_key).unwrap().unwrap()).unwrap();
+        let mut row =
+            KeyRow::decode(&row_key, &batch.get(schema::KEY, &row_key).unwrap().unwrap()).unwrap();
         row.rest.data = Data::Inline(ByteBuf::from(vec![7; 5]));
         batch.put(schema::KEY, &inline_key, &row.encode()).unwrap();
     });
@@ -425,7 +458,10 @@ fn the_log_of_an_earlier_version_gives_the_rows_of_that_version() {
         assert_eq!(stamp, super::legacy(core.now_ms));
         core.apply(command);
     }
-    assert_eq!(bytes_of(&rows_text(core)), bytes_of(include_str!("../../../tests/fixtures/rows_3.txt")));
+    assert_eq!(
+        bytes_of(&rows_text(core)),
+        bytes_of(include_str!("../../../tests/fixtures/rows_3.txt"))
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Checks what must hold for all rows after any command. The scripts and the model test use it.
 //!
-//! Versions, parts and queued work tell who holds a block. This is compared with the `block` table. No id may
-//! be lent, owned or freed twice, and no id that was lent may be lost.
+//! Versions, parts and queued work tell who holds a block. This is compared with the `block` table.
+//! No id may be lent, owned or freed twice, and no id that was lent may be lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +13,11 @@ use wire::names::KeyName;
 use wire::om::VersionName;
 
 use crate::schema::{
-    BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState, BucketRow,
-    DELETED, Data, DeletedRow, DocumentRow, KEY, KeyRow, LAYOUT, LOAN, LoanRow, NULL_VERSION, PART, PartRow,
-    SESSION, SESSION_NONCE, SHARED_WRITE, SessionRow, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VOLUME,
-    VersionRow, VolumeRow, WORK, Work, WorkRow, bucket_of_row_key, document_row_key, version_order_of,
+    BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState,
+    BucketRow, DELETED, Data, DeletedRow, DocumentRow, KEY, KeyRow, LAYOUT, LOAN, LoanRow,
+    NULL_VERSION, PART, PartRow, SESSION, SESSION_NONCE, SHARED_WRITE, SessionRow, UPLOAD, USAGE,
+    UploadRow, UsageRow, VERSION, VOLUME, VersionRow, VolumeRow, WORK, Work, WorkRow,
+    bucket_of_row_key, document_row_key, version_order_of,
 };
 use crate::state::lease;
 use crate::state::listing;
@@ -32,7 +33,8 @@ fn all<T: DeserializeOwned>(view: &ReadView, table: consensus::Table) -> Vec<(Ve
 
 fn layout_blocks(view: &ReadView, write_id: WriteId) -> Vec<BlockId> {
     let prefix = write_id.to_row_key();
-    let rows = view.rows::<Vec<BlockEntry>>(LAYOUT, &prefix, Some(&end_of(&prefix)), usize::MAX).unwrap();
+    let rows =
+        view.rows::<Vec<BlockEntry>>(LAYOUT, &prefix, Some(&end_of(&prefix)), usize::MAX).unwrap();
     rows.into_iter().flat_map(|(_, entries)| entries).map(|entry| entry.block).collect()
 }
 
@@ -78,7 +80,10 @@ pub(super) fn objects(view: &ReadView) -> Vec<((BucketId, KeyName), KeyRow)> {
 fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
     let mut holders: BTreeMap<BlockId, BTreeSet<WriteId>> = BTreeMap::new();
     let mut hold = |block: BlockId, write_id: WriteId| {
-        assert!(holders.entry(block).or_default().insert(write_id), "{block} is held twice by {write_id}");
+        assert!(
+            holders.entry(block).or_default().insert(write_id),
+            "{block} is held twice by {write_id}"
+        );
     };
     let mut sharers: BTreeMap<WriteId, u64> = BTreeMap::new();
     for (_, row) in objects(view) {
@@ -90,7 +95,9 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
         }
         match row.rest.data {
             Data::Empty | Data::Inline(_) => {}
-            Data::Blocks(entries) => entries.iter().for_each(|entry| hold(entry.block, row.rest.write_id)),
+            Data::Blocks(entries) => {
+                entries.iter().for_each(|entry| hold(entry.block, row.rest.write_id))
+            }
             Data::Layout { entries } => {
                 let blocks = layout_blocks(view, row.rest.write_id);
                 assert_eq!(blocks.len() as u64, entries, "a layout has its entries");
@@ -100,13 +107,15 @@ fn holders(view: &ReadView) -> BTreeMap<BlockId, BTreeSet<WriteId>> {
     }
     sharers.retain(|_, count| *count > 1);
     let counted = all::<u64>(view, SHARED_WRITE).into_iter();
-    let counted =
-        counted.map(|(row_key, count)| (WriteId::from_row_key(*row_key.first_chunk().unwrap()), count));
+    let counted = counted
+        .map(|(row_key, count)| (WriteId::from_row_key(*row_key.first_chunk().unwrap()), count));
     assert_eq!(counted.collect::<BTreeMap<_, _>>(), sharers, "shared writes are counted");
     let mut used_parts: BTreeMap<WriteId, Vec<(u32, u32)>> = BTreeMap::new();
     for (_, row) in all::<WorkRow>(view, WORK) {
         match row.work {
-            Work::Release { write_id, blocks } => blocks.into_iter().for_each(|block| hold(block, write_id)),
+            Work::Release { write_id, blocks } => {
+                blocks.into_iter().for_each(|block| hold(block, write_id))
+            }
             Work::Layout { write_id } => {
                 layout_blocks(view, write_id).into_iter().for_each(|block| hold(block, write_id));
             }
@@ -148,7 +157,8 @@ fn unowned(view: &ReadView) -> Vec<BlockId> {
     ids
 }
 
-/// Returns how many queued ids are in retired containers. They are dropped without a row in `block`.
+/// Returns how many queued ids are in retired containers. They are dropped without a row in
+/// `block`.
 pub(crate) fn going_with_their_container(view: &ReadView) -> usize {
     let works = all::<WorkRow>(view, WORK).into_iter();
     let counts = works.map(|(_, row)| match row.work {
@@ -160,8 +170,8 @@ pub(crate) fn going_with_their_container(view: &ReadView) -> usize {
     counts.sum()
 }
 
-/// Checks everything. `lent` are all ids that were ever lent, `gone` is the number of those that were
-/// deleted.
+/// Checks everything. `lent` are all ids that were ever lent, `gone` is the number of those that
+/// were deleted.
 pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
     let holders = holders(view);
     let names: BTreeMap<WriteId, (BucketId, KeyName)> =
@@ -170,7 +180,10 @@ pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
     let mut accounted = BTreeSet::new();
     for id in unowned(view) {
         assert!(accounted.insert(id), "{id} is on loan twice");
-        assert!(!view.contains(BLOCK, &id.to_row_key()).unwrap(), "{id} is on loan and has a block row");
+        assert!(
+            !view.contains(BLOCK, &id.to_row_key()).unwrap(),
+            "{id} is on loan and has a block row"
+        );
     }
     let mut queued: BTreeMap<BlockId, usize> = BTreeMap::new();
     for (_, row) in all::<DeletedRow>(view, DELETED) {
@@ -180,20 +193,30 @@ pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
         let (container, local) = first_of(&row_key);
         let block = BlockId { container, local };
         assert!(accounted.insert(block), "{block} is owned or freed and on loan");
-        let refs =
-            view.rows::<BlockRefRow>(BLOCK_REF, &row_key, Some(&end_of(&row_key)), usize::MAX).unwrap();
+        let refs = view
+            .rows::<BlockRefRow>(BLOCK_REF, &row_key, Some(&end_of(&row_key)), usize::MAX)
+            .unwrap();
         let held = holders.get(&block).cloned().unwrap_or_default();
         match row.state {
             BlockState::Owned => {
-                let mut owners: BTreeSet<WriteId> =
-                    refs.iter().map(|(key, _)| WriteId::from_row_key(*key.last_chunk().unwrap())).collect();
-                assert!(owners.insert(row.owner), "{block}: the first owner stands in block_ref as well");
+                let mut owners: BTreeSet<WriteId> = refs
+                    .iter()
+                    .map(|(key, _)| WriteId::from_row_key(*key.last_chunk().unwrap()))
+                    .collect();
+                assert!(
+                    owners.insert(row.owner),
+                    "{block}: the first owner stands in block_ref as well"
+                );
                 assert_eq!(owners, held, "{block}: owners are exactly the holders");
                 assert_eq!(row.references as usize, owners.len(), "{block}: references are exact");
                 assert!(!queued.contains_key(&block), "{block} is owned and queued");
-                let named = (row.owner, (row.bucket, row.key.clone().expect("an owner names its key")));
+                let named =
+                    (row.owner, (row.bucket, row.key.clone().expect("an owner names its key")));
                 let others = refs.into_iter().map(|(row_key, other)| {
-                    (WriteId::from_row_key(*row_key.last_chunk().unwrap()), (other.bucket, other.key))
+                    (
+                        WriteId::from_row_key(*row_key.last_chunk().unwrap()),
+                        (other.bucket, other.key),
+                    )
                 });
                 for (owner, name) in others.chain([named]) {
                     if let Some(live) = names.get(&owner) {
@@ -202,22 +225,32 @@ pub(crate) fn check(view: &ReadView, lent: &BTreeSet<BlockId>, gone: usize) {
                 }
             }
             BlockState::Freed => {
-                assert!(held.is_empty() && refs.is_empty(), "{block} is freed and held by {held:?}");
+                assert!(
+                    held.is_empty() && refs.is_empty(),
+                    "{block} is freed and held by {held:?}"
+                );
                 assert_eq!(row.key, None, "{block} is freed and names a key");
                 assert_eq!(queued.remove(&block), Some(1), "{block} is queued once");
             }
         }
     }
     assert!(queued.is_empty(), "queued without a freed row: {queued:?}");
-    assert!(holders.keys().all(|block| accounted.contains(block)), "a version names a block without a row");
+    assert!(
+        holders.keys().all(|block| accounted.contains(block)),
+        "a version names a block without a row"
+    );
     assert!(accounted.is_subset(lent), "a block lives that was never lent");
-    assert_eq!(accounted.len() + gone, lent.len(), "every id lent is on loan, owned, freed or gone");
+    assert_eq!(
+        accounted.len() + gone,
+        lent.len(),
+        "every id lent is on loan, owned, freed or gone"
+    );
     check_versions(view);
     check_usage(view);
 }
 
-/// Checks that visible objects are the newest versions, that only delete markers hide a key, and that the version
-/// `null` is found.
+/// Checks that visible objects are the newest versions, that only delete markers hide a key, and
+/// that the version `null` is found.
 pub(super) fn check_versions(view: &ReadView) {
     let mut newest: BTreeMap<(BucketId, KeyName), VersionOrder> = BTreeMap::new();
     let mut null = BTreeMap::new();
@@ -233,12 +266,19 @@ pub(super) fn check_versions(view: &ReadView) {
     for (name, order, row) in versions(view) {
         let is_marker = matches!(row, VersionRow::Marker(_));
         if let Some(newer) = newest.get(&name) {
-            assert!(*newer > order, "{name:?}: versions are sorted, and the visible one is the newest");
+            assert!(
+                *newer > order,
+                "{name:?}: versions are sorted, and the visible one is the newest"
+            );
         } else {
             assert!(is_marker, "{name:?}: an object is hidden without a delete marker");
         }
         if row.name() == VersionName::Null {
-            assert_eq!(null.insert(name.clone(), Some(order)), None, "{name:?} has one version null");
+            assert_eq!(
+                null.insert(name.clone(), Some(order)),
+                None,
+                "{name:?} has one version null"
+            );
         }
         newest.insert(name, order);
     }
@@ -247,11 +287,15 @@ pub(super) fn check_versions(view: &ReadView) {
         ((BucketId(u64::from_be_bytes(*bucket)), KeyName::from_bytes(key).unwrap()), order)
     });
     let expected = null.into_iter().filter_map(|(name, order)| Some((name, order?)));
-    assert_eq!(pointers.collect::<BTreeMap<_, _>>(), expected.collect(), "the version null is found");
+    assert_eq!(
+        pointers.collect::<BTreeMap<_, _>>(),
+        expected.collect(),
+        "the version null is found"
+    );
 }
 
-/// Checks that buckets are found by their ids, volumes count their buckets, and sessions are found by their
-/// nonces.
+/// Checks that buckets are found by their ids, volumes count their buckets, and sessions are found
+/// by their nonces.
 fn check_names(view: &ReadView) {
     let mut buckets: BTreeMap<String, u64> = BTreeMap::new();
     let mut ids = BTreeSet::new();
@@ -280,7 +324,9 @@ fn check_names(view: &ReadView) {
         );
     }
     assert!(buckets.is_empty(), "a bucket without a volume: {buckets:?}");
-    for (row_key, row) in all::<SessionRow>(view, SESSION).into_iter().filter(|(_, row)| !row.is_ended) {
+    for (row_key, row) in
+        all::<SessionRow>(view, SESSION).into_iter().filter(|(_, row)| !row.is_ended)
+    {
         assert_eq!(
             view.get(SESSION_NONCE, &row.nonce).unwrap().map(|id| !id.is_empty()),
             Some(true),
@@ -306,7 +352,8 @@ pub(super) fn check_usage(view: &ReadView) {
             VersionRow::Marker(_) => versions.markers += 1,
         }
     }
-    for (row_key, _) in all::<UploadRow>(view, UPLOAD).into_iter().filter(|(_, row)| row.completed.is_none())
+    for (row_key, _) in
+        all::<UploadRow>(view, UPLOAD).into_iter().filter(|(_, row)| row.completed.is_none())
     {
         let bucket = BucketId(u64::from_be_bytes(*row_key.first_chunk().unwrap()));
         let upload = WriteId::from_row_key(*row_key.last_chunk().unwrap());
@@ -318,7 +365,10 @@ pub(super) fn check_usage(view: &ReadView) {
     }
     for (row_key, row) in all::<BucketRow>(view, BUCKET) {
         if let Some(usage) = expected.get(&bucket_usage_key(row.id)).copied() {
-            expected.entry(volume_usage_key(bucket_of_row_key(&row_key).unwrap().0)).or_default().add(&usage);
+            expected
+                .entry(volume_usage_key(bucket_of_row_key(&row_key).unwrap().0))
+                .or_default()
+                .add(&usage);
         }
     }
     for (row_key, row) in all::<UsageRow>(view, USAGE) {

@@ -2,11 +2,13 @@
 
 use wire::block::Replication;
 use wire::ids::{BucketId, SessionId};
-use wire::lifecycle::{Day, Expiration, Filter, Lifecycle, NoncurrentExpiration, Rule, Transition, When};
+use wire::lifecycle::{
+    Day, Expiration, Filter, Lifecycle, NoncurrentExpiration, Rule, Transition, When,
+};
 use wire::names::KeyName;
 use wire::om::{
-    ChangeSettings, CreateBucket, CreateUpload, DeleteKeys, DeletedVersion, NewBucketOptions, Rejection,
-    SettingsChange, StorageClass, VersionName, WriteCondition, WriteContext,
+    ChangeSettings, CreateBucket, CreateUpload, DeleteKeys, DeletedVersion, NewBucketOptions,
+    Rejection, SettingsChange, StorageClass, VersionName, WriteCondition, WriteContext,
 };
 use wire::version_id::VersionIdKey;
 
@@ -29,7 +31,8 @@ impl World {
     fn new() -> Self {
         let mut core = Core::new();
         let session = core.open_session(1);
-        let mut world = Self { core, session, sequence: 0, bucket: 0, single_replica_classes: Vec::new() };
+        let mut world =
+            Self { core, session, sequence: 0, bucket: 0, single_replica_classes: Vec::new() };
         let context = world.context();
         let made = world.core.apply(CreateBucket {
             context,
@@ -65,15 +68,20 @@ impl World {
         condition: WriteCondition,
         version: Option<VersionName>,
     ) -> Result<(), Rejection> {
-        let version =
-            version.map(|name| DeletedVersion { name, bypasses_governance: false, judged_ms: None });
+        let version = version.map(|name| DeletedVersion {
+            name,
+            bypasses_governance: false,
+            judged_ms: None,
+        });
         let reply = DeleteKeys {
             context: self.context(),
             bucket: bucket_ref("bucket", self.bucket),
             keys: vec![(KeyName::new(key).unwrap(), condition)],
             versions: vec![version],
         };
-        let Reply::Deleted(mut deleted) = self.core.apply(reply) else { panic!("keys are deleted") };
+        let Reply::Deleted(mut deleted) = self.core.apply(reply) else {
+            panic!("keys are deleted")
+        };
         deleted.outcomes.remove(0)
     }
 
@@ -93,7 +101,8 @@ impl World {
     /// Moves what was found to other storage classes. Returns what was moved.
     fn move_all(&mut self, found: &[Found]) -> Vec<bool> {
         let moves = found.iter().map(|found| found.to_move().unwrap()).collect();
-        let reply = self.core.apply(MoveVersions { bucket: bucket_ref("bucket", self.bucket), moves });
+        let reply =
+            self.core.apply(MoveVersions { bucket: bucket_ref("bucket", self.bucket), moves });
         let Reply::Moved(moved) = reply else { panic!("{reply:?}") };
         moved
     }
@@ -214,7 +223,8 @@ fn a_version_that_became_the_newest_is_kept() {
     world.put("k");
     world.put("k");
     let noncurrent = Some(NoncurrentExpiration { days: 1, keep: None });
-    let rules = Lifecycle { rules: vec![Rule { noncurrent, ..rule() }], minimum_size_varies: false };
+    let rules =
+        Lifecycle { rules: vec![Rule { noncurrent, ..rule() }], minimum_size_varies: false };
     let found = world.search(&rules, u64::MAX, 1000);
     let [Found { thing: Thing::Noncurrent(name, judged, newer), .. }] = found.as_slice() else {
         panic!("{found:?}")
@@ -223,7 +233,8 @@ fn a_version_that_became_the_newest_is_kept() {
     // A client deletes the newer version before the command comes.
     let VersionName::Id(order) = *name else { panic!("it has an id") };
     let newer =
-        crate::state::version::current(&world.core.view(), BucketId(world.bucket), &found[0].key).unwrap();
+        crate::state::version::current(&world.core.view(), BucketId(world.bucket), &found[0].key)
+            .unwrap();
     let newer = newer.unwrap().head.name();
     world.delete("k", WriteCondition::None, Some(newer)).unwrap();
     let refused = world.delete("k", condition.clone(), Some(VersionName::Id(order)));
@@ -238,10 +249,13 @@ fn a_version_that_a_rule_keeps_by_now_stays() {
     (0..4).for_each(|_| world.put("k"));
     let find = |keep| {
         let noncurrent = Some(NoncurrentExpiration { days: 1, keep });
-        let rules = Lifecycle { rules: vec![Rule { noncurrent, ..rule() }], minimum_size_varies: false };
+        let rules =
+            Lifecycle { rules: vec![Rule { noncurrent, ..rule() }], minimum_size_varies: false };
         let found = world.search(&rules, u64::MAX, 1000);
         let things = found.iter().map(|found| match found.thing {
-            Thing::Noncurrent(name, judged, newer) => (name, WriteCondition::IfNoncurrent { judged, newer }),
+            Thing::Noncurrent(name, judged, newer) => {
+                (name, WriteCondition::IfNoncurrent { judged, newer })
+            }
             _ => panic!("{found:?}"),
         });
         things.collect::<Vec<_>>()

@@ -1,11 +1,12 @@
-//! Compares listings with a simple model: a sorted set of all names, from which pages are cut one name at a
-//! time.
+//! Compares listings with a simple model: a sorted set of all names, from which pages are cut one
+//! name at a time.
 
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use wire::om::{
-    BucketRef, CreateBucket, CreateUpload, ListItem, ListKeys, ListUploads, UploadItem, WriteContext,
+    BucketRef, CreateBucket, CreateUpload, ListItem, ListKeys, ListUploads, UploadItem,
+    WriteContext,
 };
 
 use super::{Core, bucket_ref, commit_key, user};
@@ -51,8 +52,14 @@ fn filled(keys: &BTreeSet<String>, uploads: &[String]) -> (Core, BucketRef) {
     (core, bucket)
 }
 
-/// Returns the items of a whole listing as text. The first value says whether an item is a common prefix.
-fn model(keys: &BTreeSet<String>, prefix: &str, delimiter: &str, after: &str) -> Vec<(bool, String)> {
+/// Returns the items of a whole listing as text. The first value says whether an item is a common
+/// prefix.
+fn model(
+    keys: &BTreeSet<String>,
+    prefix: &str,
+    delimiter: &str,
+    after: &str,
+) -> Vec<(bool, String)> {
     let mut items: Vec<(bool, String)> = Vec::new();
     for key in keys.iter().filter(|key| key.starts_with(prefix) && key.as_str() > after) {
         let cut = if delimiter.is_empty() { None } else { key[prefix.len()..].find(delimiter) };
@@ -77,8 +84,8 @@ fn text(item: &ListItem) -> (bool, String) {
 }
 
 fn names() -> impl Strategy<Value = String> {
-    // Few letters, so that names often share prefixes and contain the delimiter. Zero bytes and multi-byte
-    // characters test the escapes.
+    // Few letters, so that names often share prefixes and contain the delimiter. Zero bytes and
+    // multi-byte characters test the escapes.
     "[ab/\u{0}ü\u{10ffff}]{1,6}"
 }
 
@@ -180,12 +187,13 @@ proptest! {
 
 #[test]
 fn a_listing_costs_what_it_returns() {
-    // 2,000 keys have the same prefix. If the listing read them all, it would fail on the damaged row among
-    // them.
+    // 2,000 keys have the same prefix. If the listing read them all, it would fail on the damaged
+    // row among them.
     let keys: BTreeSet<String> =
         (0..2000).map(|at| format!("deep/{at:04}")).chain(["z".to_owned()]).collect();
     let (mut core, bucket) = filled(&keys, &[]);
-    core.store.corrupt_row(crate::schema::KEY, &crate::schema::key_row_key(bucket.id, b"deep/1000"));
+    core.store
+        .corrupt_row(crate::schema::KEY, &crate::schema::key_row_key(bucket.id, b"deep/1000"));
     let request = ListKeys {
         bucket: bucket.clone(),
         prefix: String::new(),
@@ -196,6 +204,7 @@ fn a_listing_costs_what_it_returns() {
     let page = listing::list_keys(&core.view(), bucket.id, &request).unwrap();
     let items: Vec<(bool, String)> = page.items.iter().map(text).collect();
     assert_eq!(items, [(true, "deep/".to_owned()), (false, "z".to_owned())]);
-    let whole = ListKeys { delimiter: String::new(), max: 1000, after: "deep/0999".into(), ..request };
+    let whole =
+        ListKeys { delimiter: String::new(), max: 1000, after: "deep/0999".into(), ..request };
     assert!(listing::list_keys(&core.view(), bucket.id, &whole).is_err());
 }

@@ -1,10 +1,11 @@
-//! Tries everything that can delete a version or weaken its lock, in random order, against locked versions.
+//! Tries everything that can delete a version or weaken its lock, in random order, against locked
+//! versions.
 //!
-//! Each command of OM takes part. The clocks of those who propose them go forward and back. A version is
-//! locked until the latest time of any command has reached the end of its retention.
+//! Each command of OM takes part. The clocks of those who propose them go forward and back. A
+//! version is locked until the latest time of any command has reached the end of its retention.
 //!
-//! Not here: what else a version must be after these commands (see `versions`, which checks each of them,
-//! too).
+//! Not here: what else a version must be after these commands (see `versions`, which checks each of
+//! them, too).
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -17,13 +18,13 @@ use wire::clock::UnixMs;
 use wire::ids::LeaseId;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    BucketRef, ConfigKind, CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig, EncryptionKeyChange,
-    KeyOrigin, KeySettings, PutBucketConfig, Rejection, RetentionMode, SettingsChange, UploadOptions, UserId,
-    VersionName, WriteCondition,
+    BucketRef, ConfigKind, CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig,
+    EncryptionKeyChange, KeyOrigin, KeySettings, PutBucketConfig, Rejection, RetentionMode,
+    SettingsChange, UploadOptions, UserId, VersionName, WriteCondition,
 };
 use wire::operator::{
-    CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, PauseLifecycle, Quota,
-    SetBucketQuota, SetDefaultReplication, SetVolume,
+    CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, PauseLifecycle,
+    Quota, SetBucketQuota, SetDefaultReplication, SetVolume,
 };
 
 use super::model::{self, KEYS, key_name};
@@ -58,15 +59,16 @@ fn attack() -> impl Strategy<Value = Attack> {
     ]
 }
 
-/// Returns commands that delete the bucket, expire something, or write rows that locks depend on. None of
-/// them may change a version of a bucket that has any.
+/// Returns commands that delete the bucket, expire something, or write rows that locks depend on.
+/// None of them may change a version of a bucket that has any.
 fn other_commands(pair: &mut Pair) -> Vec<Command> {
-    let to_same_class = |((key, name), row): ((KeyName, VersionName), KeyRow)| command::VersionMove {
-        key,
-        version: Some(name),
-        condition: WriteCondition::None,
-        class: row.head.storage_class,
-    };
+    let to_same_class =
+        |((key, name), row): ((KeyName, VersionName), KeyRow)| command::VersionMove {
+            key,
+            version: Some(name),
+            condition: WriteCondition::None,
+            class: row.head.storage_class,
+        };
     let moves = objects(pair).into_iter().map(to_same_class).collect();
     let world = &mut pair.world;
     let bucket = world.bucket.clone();
@@ -108,7 +110,8 @@ fn other_commands(pair: &mut Pair) -> Vec<Command> {
         DeleteBucketConfig { context: context(), bucket: bucket.clone(), kind }.into(),
         SetBucketQuota { volume: s3_volume(), name: bucket.name.clone(), quota }.into(),
         command::MoveVersions { bucket: bucket.clone(), moves }.into(),
-        SetDefaultReplication { bucket: Some(bucket.name), replication: Some(Replication::One) }.into(),
+        SetDefaultReplication { bucket: Some(bucket.name), replication: Some(Replication::One) }
+            .into(),
         DeleteVolume { name: s3_volume() }.into(),
         SetVolume { name: s3_volume(), owner: Some(root()), quota: Some(quota) }.into(),
         CreateVolume { name: s3_volume(), owner: root(), quota }.into(),
@@ -133,7 +136,8 @@ fn other_commands(pair: &mut Pair) -> Vec<Command> {
         }
         .into(),
         command::RetainAccessKeys { access_keys: Vec::new() }.into(),
-        command::ExpireUploads { rows: completed_uploads(pair), completed_before_ms: UnixMs::MAX }.into(),
+        command::ExpireUploads { rows: completed_uploads(pair), completed_before_ms: UnixMs::MAX }
+            .into(),
     ]
 }
 
@@ -168,8 +172,8 @@ fn run(pair: &mut Pair, attack: Attack) {
     }
 }
 
-/// Damages the row of a block of a locked key, so that an operator could delete the key as damaged, and tries
-/// it.
+/// Damages the row of a block of a locked key, so that an operator could delete the key as damaged,
+/// and tries it.
 fn drop_damaged(pair: &mut Pair, key: &KeyName) {
     let (now_ms, bucket) = (pair.now_ms(), pair.world.bucket.clone());
     let core = &mut pair.world.core;
@@ -192,7 +196,8 @@ fn drop_damaged(pair: &mut Pair, key: &KeyName) {
 
 fn is_locked(settings: &KeySettings, now_ms: UnixMs, bypasses_governance: bool) -> bool {
     let is_retained = settings.retention.is_some_and(|retention| {
-        retention.until_ms > now_ms && (retention.mode == RetentionMode::Compliance || !bypasses_governance)
+        retention.until_ms > now_ms
+            && (retention.mode == RetentionMode::Compliance || !bypasses_governance)
     });
     is_retained || settings.legal_hold == Some(true)
 }
@@ -223,7 +228,12 @@ fn objects(pair: &Pair) -> Objects {
 }
 
 /// Checks that commands kept everything that was locked.
-fn check_kept(before: &Objects, after: &Objects, commands: &[(UnixMs, Command, Reply)], now_ms: UnixMs) {
+fn check_kept(
+    before: &Objects,
+    after: &Objects,
+    commands: &[(UnixMs, Command, Reply)],
+    now_ms: UnixMs,
+) {
     let may_bypass = commands.iter().any(|(_, command, _)| bypasses_governance(command));
     let may_end_hold = commands.iter().any(|(_, command, _)| ends_legal_hold(command));
     for (name, old) in before {
@@ -232,7 +242,8 @@ fn check_kept(before: &Objects, after: &Objects, commands: &[(UnixMs, Command, R
             continue;
         }
         let kept = after.iter().find(|(other, _)| other == name).map(|(_, row)| row);
-        let kept = kept.unwrap_or_else(|| panic!("{name:?} is locked and gone: {settings:?}, {commands:?}"));
+        let kept = kept
+            .unwrap_or_else(|| panic!("{name:?} is locked and gone: {settings:?}, {commands:?}"));
         assert_eq!((&kept.head, &kept.rest.data), (&old.head, &old.rest.data));
         let now = &kept.rest.state.settings;
         assert!(
@@ -242,7 +253,10 @@ fn check_kept(before: &Objects, after: &Objects, commands: &[(UnixMs, Command, R
         let retained = KeySettings { legal_hold: None, ..settings.clone() };
         if is_locked(&retained, now_ms, may_bypass) {
             let (old, now) = (settings.retention.unwrap(), now.retention.unwrap());
-            assert!(now.mode == old.mode && now.until_ms >= old.until_ms, "{name:?}: {old:?} became {now:?}");
+            assert!(
+                now.mode == old.mode && now.until_ms >= old.until_ms,
+                "{name:?}: {old:?} became {now:?}"
+            );
         }
     }
 }
@@ -303,7 +317,8 @@ fn an_upload_cannot_begin_with_a_lock_that_its_bucket_does_not_allow() {
     assert!(matches!(create(&mut pair), Reply::Upload(_)));
 }
 
-/// Nobody knows whether the lost row was locked. So the bucket becomes usable again, but no data is deleted.
+/// Nobody knows whether the lost row was locked. So the bucket becomes usable again, but no data is
+/// deleted.
 #[test]
 fn the_data_of_a_damaged_row_stays_if_the_bucket_has_a_lock() {
     for (has_lock, state) in [(false, BlockState::Freed), (true, BlockState::Owned)] {
@@ -317,7 +332,8 @@ fn the_data_of_a_damaged_row_stays_if_the_bucket_has_a_lock() {
         let row = version::current(&core.view(), bucket.id, &key_name(0)).unwrap().unwrap();
         let Data::Blocks(entries) = row.rest.data else { panic!("{row:?}") };
         core.store.corrupt_row(KEY, &key_row_key(bucket.id, key_name(0).as_bytes()));
-        let found = damage::look(&core.view(), bucket.name, key_name(0), core.index, core.now_ms).unwrap();
+        let found =
+            damage::look(&core.view(), bucket.name, key_name(0), core.index, core.now_ms).unwrap();
         assert_eq!(found.kept_blocks, if has_lock { 2 } else { 0 });
         assert!(matches!(core.apply(found.command), Reply::Worked(_)));
         assert_eq!(version::current(&core.view(), bucket.id, &key_name(0)).unwrap(), None);
@@ -328,7 +344,8 @@ fn the_data_of_a_damaged_row_stays_if_the_bucket_has_a_lock() {
     }
 }
 
-/// The lock of a version holds also if it is not the visible one, and an operator deletes what is damaged.
+/// The lock of a version holds also if it is not the visible one, and an operator deletes what is
+/// damaged.
 #[test]
 fn a_locked_older_version_with_a_damaged_block_stays() {
     for legal_hold in [None, Some(true)] {
@@ -339,10 +356,12 @@ fn a_locked_older_version_with_a_damaged_block_stays() {
         pair.step(Op::Put { key: 0, blocks: 2, tag: 0, retained: None, legal_hold: Some(true) });
         let before = objects(&pair);
         let (bucket, core) = (pair.world.bucket.clone(), &mut pair.world.core);
-        let older = before.iter().map(|(_, row)| row).min_by_key(|row| row.rest.version.index).unwrap();
+        let older =
+            before.iter().map(|(_, row)| row).min_by_key(|row| row.rest.version.index).unwrap();
         let Data::Blocks(entries) = &older.rest.data else { panic!("{older:?}") };
         core.store.corrupt_row(BLOCK, &entries[0].block.to_row_key());
-        let found = damage::look(&core.view(), bucket.name, key_name(0), core.index, core.now_ms).unwrap();
+        let found =
+            damage::look(&core.view(), bucket.name, key_name(0), core.index, core.now_ms).unwrap();
         let (reply, left) = match legal_hold {
             None => (Reply::Worked(1), 1),
             Some(_) => (Reply::Rejected(Rejection::Locked), 2),

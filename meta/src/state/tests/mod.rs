@@ -17,12 +17,13 @@ use wire::block::{BlockEntry, DatanodeAddress, Pipeline, Replication};
 use wire::checksum::{Checksum, ChecksumAlgorithm, Etag, Hasher};
 use wire::chunk::BlockDigest;
 use wire::ids::{
-    BlockId, BucketId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId, SessionId, WriteId,
+    BlockId, BucketId, ContainerId, DatanodeId, Generation, LeaseId, LocalId, PipelineId,
+    SessionId, WriteId,
 };
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    BucketRef, CommitKey, CommitPart, KeyAttributes, StorageClass, UserId, UserInfo, WriteCondition,
-    WriteContext,
+    BucketRef, CommitKey, CommitPart, KeyAttributes, StorageClass, UserId, UserInfo,
+    WriteCondition, WriteContext,
 };
 use wire::scm::Lease;
 
@@ -104,7 +105,8 @@ impl Core {
         })
     }
 
-    /// Does all queued work. Work that waits for the delete grace is included only if `after_grace`.
+    /// Does all queued work. Work that waits for the delete grace is included only if
+    /// `after_grace`.
     pub(crate) fn work_off(&mut self, after_grace: bool) -> u64 {
         let mut steps = 0;
         let grace = Cutoff::before(if after_grace { u64::MAX } else { 0 });
@@ -231,7 +233,13 @@ pub(crate) fn block_id(container: u64, local: u64) -> BlockId {
 }
 
 pub(crate) fn entry_of(block: BlockId, length: u64) -> BlockEntry {
-    BlockEntry { block, offset: 0, length, block_length: length, digest: BlockDigest(block.local.0) }
+    BlockEntry {
+        block,
+        offset: 0,
+        length,
+        block_length: length,
+        digest: BlockDigest(block.local.0),
+    }
 }
 
 pub(crate) fn etag_of_size(size: u64) -> Etag {

@@ -1,4 +1,5 @@
-//! Applies random commands in random order, also repeated and late ones. The invariants must hold after each.
+//! Applies random commands in random order, also repeated and late ones. The invariants must hold
+//! after each.
 //!
 //! Not here: which versions a key has after them (see `versions`).
 
@@ -10,15 +11,17 @@ use wire::ids::{BlockId, ContainerId, LeaseId, LoanId, LocalId, SessionId, Write
 use wire::limits::PART_BYTES_MIN;
 use wire::names::KeyName;
 use wire::om::{
-    AbortUpload, BucketRef, CompleteUpload, CompletedPart, CopyKey, CopyOptions, CreateBucket, CreateUpload,
-    DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys, DeletedVersion, ListVersions,
-    ReleaseBlocks, SetBucketVersioning, StorageClass, UserId, VersionItem, VersionName, WriteCondition,
-    WriteContext,
+    AbortUpload, BucketRef, CompleteUpload, CompletedPart, CopyKey, CopyOptions, CreateBucket,
+    CreateUpload, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys, DeletedVersion,
+    ListVersions, ReleaseBlocks, SetBucketVersioning, StorageClass, UserId, VersionItem,
+    VersionName, WriteCondition, WriteContext,
 };
 use wire::operator::{Quota, SetBucketQuota, SetVolume};
 use wire::version_id::VersionIdKey;
 
-use super::{Core, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants, user};
+use super::{
+    Core, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants, user,
+};
 use crate::command::{self, Command};
 use crate::schema::{LEASE, LOAN, LeaseRow, VersionRow};
 use crate::state::bucket::{self, s3_volume};
@@ -172,7 +175,8 @@ impl World {
             version_after: None,
             max: 10_000,
         };
-        let page = version_listing::list(&self.core.view(), &self.found_bucket(), &request).unwrap();
+        let page =
+            version_listing::list(&self.core.view(), &self.found_bucket(), &request).unwrap();
         let names = page.items.into_iter().map(|item| match item {
             VersionItem::Object { key, head, .. } => (key, head.name()),
             VersionItem::Marker { key, marker, .. } => (key, marker.name()),
@@ -244,7 +248,8 @@ impl World {
             }
             Op::Commit { session, key, blocks, steal } => {
                 let session = self.session(session);
-                let from = if steal { self.sessions.into_iter().find(|s| *s != session) } else { None };
+                let from =
+                    if steal { self.sessions.into_iter().find(|s| *s != session) } else { None };
                 let entries = self.take(from.unwrap_or(session), blocks, 10);
                 let context = self.context(session);
                 let commit = commit_key(context, self.bucket.clone(), &name(key), entries);
@@ -254,7 +259,8 @@ impl World {
                 let session = self.session(session);
                 // The source is any version of any key.
                 let Some((source_key, name)) = chosen(&self.versions(), from) else { return };
-                let found = version::find(&self.core.view(), self.bucket.id, &source_key, name).unwrap();
+                let found =
+                    version::find(&self.core.view(), self.bucket.id, &source_key, name).unwrap();
                 let Some((_, VersionRow::Object(source))) = found else { return };
                 let copy = CopyKey {
                     context: self.context(session),
@@ -285,13 +291,20 @@ impl World {
             }
             Op::Delete { session, keys } => {
                 let session = self.session(session);
-                let keys = keys.into_iter().map(|key| (key_name(key), WriteCondition::None)).collect();
+                let keys =
+                    keys.into_iter().map(|key| (key_name(key), WriteCondition::None)).collect();
                 let context = self.context(session);
-                self.run(DeleteKeys { context, bucket: self.bucket.clone(), keys, versions: Vec::new() });
+                self.run(DeleteKeys {
+                    context,
+                    bucket: self.bucket.clone(),
+                    keys,
+                    versions: Vec::new(),
+                });
             }
             Op::Release { session, count, whole } => {
                 let session = self.session(session);
-                let blocks = self.take(session, count, 1).into_iter().map(|entry| entry.block).collect();
+                let blocks =
+                    self.take(session, count, 1).into_iter().map(|entry| entry.block).collect();
                 let loan = self.loans.get(&session).copied().filter(|_| whole);
                 let context = self.context(session);
                 self.run(ReleaseBlocks { context, blocks, loan });
@@ -303,19 +316,24 @@ impl World {
                 self.sessions[usize::from(session)] = self.core.open_session(self.next_nonce);
             }
             Op::Expire => {
-                let rows = self.core.view().rows::<crate::schema::LoanRow>(LOAN, &[], None, 100).unwrap();
+                let rows =
+                    self.core.view().rows::<crate::schema::LoanRow>(LOAN, &[], None, 100).unwrap();
                 let loans = rows.iter().map(|(row_key, _)| first_of(row_key)).collect();
                 let taken_before_ms = self.core.now_ms - 20_000;
                 self.run(command::ExpireLoans { loans, taken_before_ms });
             }
             Op::Repeat { back } => {
                 let at = self.history.len().checked_sub(1 + usize::from(back));
-                let Some((command, reply)) = at.and_then(|at| self.history.get(at).cloned()) else { return };
+                let Some((command, reply)) = at.and_then(|at| self.history.get(at).cloned()) else {
+                    return;
+                };
                 let again = self.core.apply(command.clone());
                 let is_numbered = matches!(command.kind(), 6 | 7 | 15..=23 | 34..=38);
                 let is_gone = matches!(
                     again,
-                    Reply::Rejected(wire::om::Rejection::SessionEnded | wire::om::Rejection::Forgotten)
+                    Reply::Rejected(
+                        wire::om::Rejection::SessionEnded | wire::om::Rejection::Forgotten
+                    )
                 );
                 if is_numbered && !is_gone && reply != Reply::LeaseExhausted {
                     assert_eq!(again, reply, "a repeat is answered as the first was: {command:?}");
@@ -345,14 +363,19 @@ impl World {
                         let quota = Some(Quota { count: None, ..quota });
                         self.run(SetVolume { name: volume, owner: None, quota })
                     }
-                    false => self.run(SetBucketQuota { volume, name: self.bucket.name.clone(), quota }),
+                    false => {
+                        self.run(SetBucketQuota { volume, name: self.bucket.name.clone(), quota })
+                    }
                 };
             }
             Op::Retire { container } => {
                 let container = ContainerId(u64::from(container));
                 let retired = self.run(command::RetireContainer { container });
                 let view = self.core.view();
-                assert_eq!(retired == Reply::Worked(1), lease::is_retired(&view, container).unwrap());
+                assert_eq!(
+                    retired == Reply::Worked(1),
+                    lease::is_retired(&view, container).unwrap()
+                );
                 if retired == Reply::Worked(1) {
                     assert!(lease::is_retirable(&view, container).unwrap(), "nothing names it");
                 }
@@ -363,8 +386,9 @@ impl World {
                 self.core.add_lease_from(id, u64::from(container), 10_000 + 10 * id, 5);
                 let leases = self.core.view().rows::<LeaseRow>(LEASE, &[], None, 1000).unwrap();
                 let ended = leases.iter().filter(|(_, row)| row.is_ended);
-                let ended =
-                    ended.map(|(row_key, _)| LeaseId(u64::from_be_bytes(*row_key.last_chunk().unwrap())));
+                let ended = ended.map(|(row_key, _)| {
+                    LeaseId(u64::from_be_bytes(*row_key.last_chunk().unwrap()))
+                });
                 let ended: Vec<LeaseId> = ended.collect();
                 self.run(command::DropLeases { leases: ended });
             }
@@ -409,8 +433,14 @@ impl World {
                 let Some((upload, key)) = self.upload(upload) else { return };
                 let entries = self.take(session, blocks, PART_BYTES_MIN);
                 let context = self.context(session);
-                let commit =
-                    commit_part(context, self.bucket.clone(), &key, upload, u32::from(part), entries);
+                let commit = commit_part(
+                    context,
+                    self.bucket.clone(),
+                    &key,
+                    upload,
+                    u32::from(part),
+                    entries,
+                );
                 self.run(commit);
             }
             Op::Complete { session, upload, mut parts } => {
@@ -549,7 +579,8 @@ fn single_blocks(world: &mut World, count: u64) -> Vec<BlockEntry> {
 
 /// Writes keys with four blocks each, and returns their names.
 fn put_small(world: &mut World, count: usize) -> Vec<KeyName> {
-    let names: Vec<KeyName> = (0..count).map(|at| KeyName::new(&format!("small-{at}")).unwrap()).collect();
+    let names: Vec<KeyName> =
+        (0..count).map(|at| KeyName::new(&format!("small-{at}")).unwrap()).collect();
     for name in &names {
         let entries = single_blocks(world, 4);
         let context = world.context(world.session(false));
@@ -647,7 +678,9 @@ fn ten_thousand_parts_complete_in_one_bounded_command() {
             None => {
                 let context = world.context(session);
                 let take = command::TakeLoan { context, lease: LeaseId(10), count: 256 };
-                let Reply::Lent(loan) = world.core.apply(take) else { panic!("a lease is used up") };
+                let Reply::Lent(loan) = world.core.apply(take) else {
+                    panic!("a lease is used up")
+                };
                 let ids = (0..256).map(|distance| block_id(10, loan.first.0 + distance));
                 world.lent.extend(ids);
                 (loan.first.0, 0)
@@ -682,7 +715,8 @@ fn ten_thousand_parts_complete_in_one_bounded_command() {
     let row = version::current(&world.core.view(), world.bucket.id, &key_name(0)).unwrap().unwrap();
     assert_eq!(row.rest.parts.len(), 1);
     let from = 7_777 * PART_BYTES_MIN + 1;
-    let page = crate::state::layout::page(&world.core.view(), upload, &row.rest.data, from, 256).unwrap();
+    let page =
+        crate::state::layout::page(&world.core.view(), upload, &row.rest.data, from, 256).unwrap();
     let (start, entries) = page.unwrap();
     assert_eq!((start, entries.len()), (from - 1, 256));
     world.core.work_off(false);

@@ -1,8 +1,8 @@
 //! Runs golden scripts over apply: `testscripts/<topic>/<scenario>`.
 //!
-//! Each command prints its reply and then the rows that it changed (`+` new or changed, `-` deleted). After
-//! each command the `invariants` are checked. Sessions are named by a letter, uploads by a word. The commands
-//! are described in [`Script`].
+//! Each command prints its reply and then the rows that it changed (`+` new or changed, `-`
+//! deleted). After each command the `invariants` are checked. Sessions are named by a letter,
+//! uploads by a word. The commands are described in [`Script`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -19,11 +19,12 @@ use wire::ids::{
 use wire::limits::PART_BYTES_MIN;
 use wire::names::{BucketName, KeyName};
 use wire::om::{
-    AbortUpload, Authority, BucketRef, ChangeSettings, CompleteUpload, CompletedPart, ConfigKind, CopyKey,
-    CopyOptions, CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion,
-    GetBucket, KeyOrigin, ListBuckets, ListItem, ListKeys, ListVersions, ObjectLock, PutBucketConfig,
-    ReleaseBlocks, Retention, RetentionMode, RetentionPeriod, SetBucketVersioning, SetObjectLock,
-    SettingsChange, StorageClass, UserId, UserInfo, VersionItem, VersionName, WriteCondition, WriteContext,
+    AbortUpload, Authority, BucketRef, ChangeSettings, CompleteUpload, CompletedPart, ConfigKind,
+    CopyKey, CopyOptions, CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig, DeleteKeys,
+    DeletedVersion, GetBucket, KeyOrigin, ListBuckets, ListItem, ListKeys, ListVersions,
+    ObjectLock, PutBucketConfig, ReleaseBlocks, Retention, RetentionMode, RetentionPeriod,
+    SetBucketVersioning, SetObjectLock, SettingsChange, StorageClass, UserId, UserInfo,
+    VersionItem, VersionName, WriteCondition, WriteContext,
 };
 
 use wire::message_pack;
@@ -33,11 +34,14 @@ use wire::operator::{
 };
 use wire::version_id::VersionIdKey;
 
-use super::{Core, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants, user};
+use super::{
+    Core, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants, user,
+};
 use crate::command;
 use crate::schema::{self, KeyRow, TABLES};
 use crate::state::{
-    Reply, RowsExt, Stop, bucket, bucket_config, listing, namespace, version, version_listing, volume,
+    Reply, RowsExt, Stop, bucket, bucket_config, listing, namespace, version, version_listing,
+    volume,
 };
 
 /// The state that a script acts on.
@@ -68,8 +72,9 @@ impl Script {
         }
     }
 
-    /// `s=a`: the session. `seq=3`: a sequence number that was used before. `ack=2`: the acknowledged number.
-    /// By default the next number is used and everything before it is acknowledged.
+    /// `s=a`: the session. `seq=3`: a sequence number that was used before. `ack=2`: the
+    /// acknowledged number. By default the next number is used and everything before it is
+    /// acknowledged.
     fn context(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<WriteContext, Box<dyn Error>> {
         let name = args.take_key("s").unwrap_or("a");
         let session = *self.sessions.get(name).ok_or("no such session")?;
@@ -115,9 +120,11 @@ impl Script {
                 self.lending(command.name.as_str(), &mut args)
             }
             "bucket" | "delete-bucket" => self.bucket_command(command.name.as_str(), &mut args),
-            "config" | "delete-config" | "get-config" => self.config(command.name.as_str(), &mut args),
-            "volume" | "set-volume" | "delete-volume" | "namespace-bucket" | "set-quota" | "remove"
-            | "default" | "retire" => self.namespace(command.name.as_str(), &mut args),
+            "config" | "delete-config" | "get-config" => {
+                self.config(command.name.as_str(), &mut args)
+            }
+            "volume" | "set-volume" | "delete-volume" | "namespace-bucket" | "set-quota"
+            | "remove" | "default" | "retire" => self.namespace(command.name.as_str(), &mut args),
             "user" | "retain" | "buckets" => self.access(command.name.as_str(), &mut args),
             "volumes" | "namespace" | "where-container" | "look" => {
                 self.look(command.name.as_str(), &mut args)
@@ -158,8 +165,8 @@ impl Script {
         Ok(format!("session {session}\n"))
     }
 
-    /// `lease ID container=C count=N`, `end-lease ID`, `drop-lease ID`, `loan N lease=ID`, `release BLOCK..
-    /// loan=ID`, `expire before=MS`.
+    /// `lease ID container=C count=N`, `end-lease ID`, `drop-lease ID`, `loan N lease=ID`,
+    /// `release BLOCK.. loan=ID`, `expire before=MS`.
     fn lending(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let reply = match what {
             "lease" => {
@@ -183,7 +190,8 @@ impl Script {
                 let reply = self.core.apply(command::TakeLoan { context, lease, count });
                 if let Reply::Lent(lent) = &reply {
                     for local in lent.first.0..lent.first.0 + u64::from(lent.count) {
-                        self.lent.insert(BlockId { container: lent.container, local: LocalId(local) });
+                        self.lent
+                            .insert(BlockId { container: lent.container, local: LocalId(local) });
                     }
                 }
                 reply
@@ -201,7 +209,9 @@ impl Script {
                 let taken_before_ms = args.take_key("before").ok_or("before when?")?.parse()?;
                 let mut loans = Vec::new();
                 while let Some(block) = args.next_pos() {
-                    loans.extend(blocks_of(block)?.into_iter().map(|block| (block.container, block.local)));
+                    loans.extend(
+                        blocks_of(block)?.into_iter().map(|block| (block.container, block.local)),
+                    );
                 }
                 self.core.apply(command::ExpireLoans { loans, taken_before_ms })
             }
@@ -246,7 +256,9 @@ impl Script {
             };
             let view = self.core.view();
             return Ok(match bucket::list(&view, view.current()?, &request) {
-                Ok(page) => page.buckets.iter().map(|bucket| format!("{}\n", bucket.name)).collect(),
+                Ok(page) => {
+                    page.buckets.iter().map(|bucket| format!("{}\n", bucket.name)).collect()
+                }
                 Err(Stop::Reject(rejection)) => format!("rejected: {rejection}\n"),
                 Err(Stop::Fault(error)) => return Err(error.into()),
             });
@@ -267,17 +279,23 @@ impl Script {
             }
             self.core.apply(command::RetainAccessKeys { access_keys })
         };
-        Ok(format!("{}version {}\n", reply_text(&reply), self.core.view().current()?.access_version))
+        Ok(format!(
+            "{}version {}\n",
+            reply_text(&reply),
+            self.core.view().current()?.access_version
+        ))
     }
 
-    /// `config KIND TEXT`, `delete-config KIND`, `get-config KIND`: a document of the bucket's configuration.
+    /// `config KIND TEXT`, `delete-config KIND`, `get-config KIND`: a document of the bucket's
+    /// configuration.
     fn config(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let bucket = self.bucket(args)?;
         let kind = ConfigKind::try_from(args.next_pos().ok_or("which kind?")?.to_owned())?;
         if what == "get-config" {
             let document = bucket_config::get(&self.core.view(), bucket.id, &kind)?;
-            return Ok(document
-                .map_or("none\n".to_owned(), |text| format!("{:?}\n", text.escape_ascii().to_string())));
+            return Ok(document.map_or("none\n".to_owned(), |text| {
+                format!("{:?}\n", text.escape_ascii().to_string())
+            }));
         }
         let context = self.context(args)?;
         let reply = if what == "config" {
@@ -289,9 +307,11 @@ impl Script {
         Ok(reply_text(&reply))
     }
 
-    /// `volume NAME owner=O bytes=N count=N`, `set-volume NAME owner=O bytes=N count=N`, `delete-volume
-    /// NAME`, `namespace-bucket VOLUME/NAME owner=O bytes=N count=N link=VOLUME/NAME`, `set-quota VOLUME/NAME
-    /// bytes=N count=N`, `remove VOLUME/NAME`, `default one|three|none bucket=NAME`, `retire CONTAINER`.
+    /// `volume NAME owner=O bytes=N count=N`, `set-volume NAME owner=O bytes=N count=N`,
+    /// `delete-volume NAME`,
+    /// `namespace-bucket VOLUME/NAME owner=O bytes=N count=N link=VOLUME/NAME`,
+    /// `set-quota VOLUME/NAME bytes=N count=N`, `remove VOLUME/NAME`,
+    /// `default one|three|none bucket=NAME`, `retire CONTAINER`.
     fn namespace(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let target = args.next_pos().ok_or("which?")?.to_owned();
         let owner = args.take_key("owner").map(|owner| UserId(owner.to_owned()));
@@ -318,7 +338,9 @@ impl Script {
                 };
                 self.core.apply(SetDefaultReplication { bucket, replication })
             }
-            "retire" => self.core.apply(command::RetireContainer { container: ContainerId(target.parse()?) }),
+            "retire" => self
+                .core
+                .apply(command::RetireContainer { container: ContainerId(target.parse()?) }),
             _ => {
                 let (volume, name) = name_of(&target)?;
                 let source = args.take_key("link").map(name_of).transpose()?;
@@ -338,8 +360,8 @@ impl Script {
         Ok(reply_text(&reply))
     }
 
-    /// `look NAME`: shows a bucket of `s3v` as S3 sees it, and remembers it for later commands. Also `volumes
-    /// owner=O`, `namespace VOLUME` and `where-container C after=L max=N`.
+    /// `look NAME`: shows a bucket of `s3v` as S3 sees it, and remembers it for later commands.
+    /// Also `volumes owner=O`, `namespace VOLUME` and `where-container C after=L max=N`.
     fn look(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let view = self.core.view();
         let mut text = String::new();
@@ -347,7 +369,8 @@ impl Script {
             "look" => {
                 let name = args.next_pos().ok_or("which bucket?")?.to_owned();
                 let current = view.current()?;
-                let request = GetBucket { name: BucketName::new(&name)?, authority: authority(args)? };
+                let request =
+                    GetBucket { name: BucketName::new(&name)?, authority: authority(args)? };
                 match bucket::get(&view, current, &request) {
                     Ok(info) => {
                         writeln!(
@@ -365,29 +388,44 @@ impl Script {
             }
             "volumes" => {
                 let owner = args.take_key("owner").map(|owner| UserId(owner.to_owned()));
-                for volume in volume::list(&view, &ListVolumes { owner, after: String::new(), max: 100 })? {
+                for volume in
+                    volume::list(&view, &ListVolumes { owner, after: String::new(), max: 100 })?
+                {
                     let (name, owner, used) = (volume.name, volume.owner.0, volume.used_bytes);
-                    writeln!(text, "{name} of {owner:?}: {} buckets, {used} bytes", volume.buckets)?;
+                    writeln!(
+                        text,
+                        "{name} of {owner:?}: {} buckets, {used} bytes",
+                        volume.buckets
+                    )?;
                 }
             }
             "namespace" => {
                 let volume = BucketName::new(args.next_pos().ok_or("which volume?")?)?;
                 let request = ListNamespaceBuckets { volume, after: String::new(), max: 100 };
-                for bucket in namespace::list(&view, &request).map_err(|stop| format!("{stop:?}"))? {
-                    let source =
-                        bucket.source.map_or(String::new(), |(volume, name)| format!(" -> {volume}/{name}"));
+                for bucket in
+                    namespace::list(&view, &request).map_err(|stop| format!("{stop:?}"))?
+                {
+                    let source = bucket
+                        .source
+                        .map_or(String::new(), |(volume, name)| format!(" -> {volume}/{name}"));
                     let (name, keys, used) = (bucket.name, bucket.keys, bucket.used_bytes);
-                    writeln!(text, "{name}{source} of {}: {keys} keys, {used} bytes", bucket.owner.0)?;
+                    writeln!(
+                        text,
+                        "{name}{source} of {}: {keys} keys, {used} bytes",
+                        bucket.owner.0
+                    )?;
                 }
             }
             _ => {
                 let container = ContainerId(args.next_pos().ok_or("which container?")?.parse()?);
                 let after = LocalId(args.take_key("after").map_or(Ok(0), str::parse)?);
                 let max = args.take_key("max").map_or(Ok(100), str::parse)?;
-                let page = namespace::container_keys(&view, &ListContainerKeys { container, after, max })?;
+                let page =
+                    namespace::container_keys(&view, &ListContainerKeys { container, after, max })?;
                 for block in page.blocks {
                     let state = if block.is_freed { "freed" } else { "owned" };
-                    let (bucket, key) = (block.bucket.unwrap_or_default(), block.key.unwrap_or_default());
+                    let (bucket, key) =
+                        (block.bucket.unwrap_or_default(), block.key.unwrap_or_default());
                     writeln!(
                         text,
                         "{} {state} by {}: {bucket:?} {key:?}",
@@ -427,8 +465,10 @@ impl Script {
             _ => {
                 let from = KeyName::new(args.next_pos().ok_or("from?")?)?;
                 let to = KeyName::new(args.next_pos().ok_or("to?")?)?;
-                let named =
-                    args.take_key("of").map(|text| self.version_name(&bucket, &from, text)).transpose()?;
+                let named = args
+                    .take_key("of")
+                    .map(|text| self.version_name(&bucket, &from, text))
+                    .transpose()?;
                 let source = match named {
                     None => version::current(&self.core.view(), bucket.id, &from)?,
                     Some(name) => match version::find(&self.core.view(), bucket.id, &from, name)? {
@@ -471,26 +511,37 @@ impl Script {
         let name = bucket.name.as_str().to_owned();
         let reply = if what == "versioning" {
             let id_key = VersionIdKey::from_bytes([1; 16]);
-            self.core.apply(SetBucketVersioning { context, bucket, is_enabled: mode == "on", id_key })
+            self.core.apply(SetBucketVersioning {
+                context,
+                bucket,
+                is_enabled: mode == "on",
+                id_key,
+            })
         } else {
             let default_retention = match mode {
                 "none" => None,
-                mode => {
-                    Some((mode_of(mode)?, RetentionPeriod::Days(args.next_pos().ok_or("days?")?.parse()?)))
-                }
+                mode => Some((
+                    mode_of(mode)?,
+                    RetentionPeriod::Days(args.next_pos().ok_or("days?")?.parse()?),
+                )),
             };
-            self.core.apply(SetObjectLock { context, bucket, lock: ObjectLock { default_retention } })
+            self.core.apply(SetObjectLock {
+                context,
+                bucket,
+                lock: ObjectLock { default_retention },
+            })
         };
         let view = self.core.view();
-        let row =
-            bucket::row(&view, &bucket::s3_volume(), &BucketName::new(&name)?)?.ok_or("no such bucket")?;
+        let row = bucket::row(&view, &bucket::s3_volume(), &BucketName::new(&name)?)?
+            .ok_or("no such bucket")?;
         if let Some(known) = self.buckets.get_mut(&name) {
             known.config_version = row.config_version;
         }
         Ok(reply_text(&reply))
     }
 
-    /// A version of a key: `null`, or the Raft index that made it, with `.ORDINAL` if that is not 0.
+    /// A version of a key: `null`, or the Raft index that made it, with `.ORDINAL` if that is
+    /// not 0.
     fn version_name(
         &self,
         bucket: &BucketRef,
@@ -502,27 +553,41 @@ impl Script {
         }
         let (index, ordinal) = text.split_once('.').unwrap_or((text, "0"));
         let (index, ordinal): (u64, u16) = (index.parse()?, ordinal.parse()?);
-        let times =
-            self.core.history.iter().zip(1..).find(|(_, at)| *at == index).map(|((now_ms, ..), _)| *now_ms);
+        let times = self
+            .core
+            .history
+            .iter()
+            .zip(1..)
+            .find(|(_, at)| *at == index)
+            .map(|((now_ms, ..), _)| *now_ms);
         let _ = (bucket, key);
         Ok(VersionName::Id(VersionOrder { time_ms: times.unwrap_or(0), index, ordinal }))
     }
 
-    /// `remove-version KEY VERSION bypass=yes`, `settings KEY version=VERSION hold=on|off until=MS mode=MODE tag=T
-    /// bypass=yes`.
+    /// `remove-version KEY VERSION bypass=yes`, `settings KEY version=VERSION hold=on|off until=MS
+    /// mode=MODE tag=T bypass=yes`.
     fn version_command(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let bucket = self.bucket(args)?;
         let context = self.context(args)?;
         let key = KeyName::new(args.next_pos().ok_or("which key?")?)?;
         let bypasses_governance = args.take_key("bypass").is_some();
         if what == "remove-version" {
-            let name = self.version_name(&bucket, &key, args.next_pos().ok_or("which version?")?)?;
+            let name =
+                self.version_name(&bucket, &key, args.next_pos().ok_or("which version?")?)?;
             let keys = vec![(key, WriteCondition::None)];
-            let versions = vec![Some(DeletedVersion { name, bypasses_governance, judged_ms: None })];
-            return Ok(reply_text(&self.core.apply(DeleteKeys { context, bucket, keys, versions })));
+            let versions =
+                vec![Some(DeletedVersion { name, bypasses_governance, judged_ms: None })];
+            return Ok(reply_text(&self.core.apply(DeleteKeys {
+                context,
+                bucket,
+                keys,
+                versions,
+            })));
         }
-        let version =
-            args.take_key("version").map(|text| self.version_name(&bucket, &key, text)).transpose()?;
+        let version = args
+            .take_key("version")
+            .map(|text| self.version_name(&bucket, &key, text))
+            .transpose()?;
         let change = if let Some(hold) = args.take_key("hold") {
             SettingsChange::LegalHold(hold == "on")
         } else if let Some(tag) = args.take_key("tag") {
@@ -556,11 +621,17 @@ impl Script {
             text => Some(self.version_name(&bucket, &KeyName::new(&key_after)?, text)?),
         };
         let max = if max.is_empty() { 1000 } else { max.parse()? };
-        let request =
-            ListVersions { bucket: bucket.clone(), prefix, delimiter, key_after, version_after, max };
+        let request = ListVersions {
+            bucket: bucket.clone(),
+            prefix,
+            delimiter,
+            key_after,
+            version_after,
+            max,
+        };
         let view = self.core.view();
-        let (found, _) =
-            bucket::resolve(&view, bucket::s3_volume(), bucket.name).map_err(|stop| format!("{stop:?}"))?;
+        let (found, _) = bucket::resolve(&view, bucket::s3_volume(), bucket.name)
+            .map_err(|stop| format!("{stop:?}"))?;
         let page = version_listing::list(&view, &found, &request)?;
         let name = |version: Option<VersionId>| match version {
             None => "null".to_owned(),
@@ -581,7 +652,12 @@ impl Script {
                     )?;
                 }
                 VersionItem::Marker { key, marker, is_latest } => {
-                    writeln!(text, "{key:?} {}: delete marker{}", name(marker.version), latest(is_latest))?;
+                    writeln!(
+                        text,
+                        "{key:?} {}: delete marker{}",
+                        name(marker.version),
+                        latest(is_latest)
+                    )?;
                 }
                 VersionItem::Prefix(prefix) => writeln!(text, "{prefix:?} ...")?,
             }
@@ -592,8 +668,8 @@ impl Script {
         Ok(text)
     }
 
-    /// `create-upload KEY upload=NAME`, `part N BLOCK.. size=BYTES` (per block, 5 MiB by default), `complete
-    /// N.. size=BYTES sum=wrong if=COND`, `abort`, `expire-uploads before=MS`.
+    /// `create-upload KEY upload=NAME`, `part N BLOCK.. size=BYTES` (per block, 5 MiB by default),
+    /// `complete N.. size=BYTES sum=wrong if=COND`, `abort`, `expire-uploads before=MS`.
     fn multipart(&mut self, what: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         if what == "expire-uploads" {
             let completed_before_ms = args.take_key("before").ok_or("before when?")?.parse()?;
@@ -665,7 +741,8 @@ impl Script {
     ) -> Result<Vec<CompletedPart>, Box<dyn Error>> {
         let mut parts = Vec::new();
         while let Some(text) = args.next_pos() {
-            let (part, size) = text.split_once(':').map_or((text, None), |(part, size)| (part, Some(size)));
+            let (part, size) =
+                text.split_once(':').map_or((text, None), |(part, size)| (part, Some(size)));
             let part: u32 = part.parse()?;
             let row = self.core.view().get(schema::PART, &schema::part_row_key(upload, part))?;
             let row = row.map(|row| message_pack::decode::<schema::PartRow>(&row)).transpose()?;
@@ -695,12 +772,16 @@ impl Script {
     /// `list prefix=P delimiter=D after=A max=N`.
     fn list(&mut self, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let mut take = |name| args.take_key(name).unwrap_or_default().to_owned();
-        let (prefix, delimiter, after, max) = (take("prefix"), take("delimiter"), take("after"), take("max"));
+        let (prefix, delimiter, after, max) =
+            (take("prefix"), take("delimiter"), take("after"), take("max"));
         let bucket = self.bucket(args)?;
         let max = if max.is_empty() { 1000 } else { max.parse()? };
         let id = bucket.id;
-        let page =
-            listing::list_keys(&self.core.view(), id, &ListKeys { bucket, prefix, delimiter, after, max })?;
+        let page = listing::list_keys(
+            &self.core.view(),
+            id,
+            &ListKeys { bucket, prefix, delimiter, after, max },
+        )?;
         let mut text = String::new();
         for item in page.items {
             match item {
@@ -750,10 +831,12 @@ impl Script {
     }
 }
 
-/// Whether changes of a table are not printed. The clock and the counters change all the time, and a stored
-/// reply repeats what was just printed.
+/// Whether changes of a table are not printed. The clock and the counters change all the time, and
+/// a stored reply repeats what was just printed.
 fn is_noise(table: usize) -> bool {
-    table == schema::META.index() || table == schema::REQUEST.index() || table == schema::USAGE.index()
+    table == schema::META.index()
+        || table == schema::REQUEST.index()
+        || table == schema::USAGE.index()
 }
 
 /// Returns a row key as text, with names as text and numbers as numbers.
@@ -780,8 +863,14 @@ fn row_name((table, row_key): &(usize, Vec<u8>)) -> String {
         schema::VERSION => {
             let key = listing::unescaped(&row_key[8..]).unwrap_or_default();
             let order = schema::version_order_of(row_key).unwrap_or_default();
-            let _ =
-                write!(name, " {} {} {}.{}", number(row_key), key.escape_ascii(), order.index, order.ordinal);
+            let _ = write!(
+                name,
+                " {} {} {}.{}",
+                number(row_key),
+                key.escape_ascii(),
+                order.index,
+                order.ordinal
+            );
             return name;
         }
         schema::UPLOAD_ORDER => {
@@ -834,14 +923,16 @@ fn work_text(work: &schema::Work) -> String {
 
 fn row_text((table, row_key): &(usize, Vec<u8>), value: &[u8]) -> String {
     fn of<T: DeserializeOwned + Debug>(value: &[u8]) -> String {
-        message_pack::decode::<T>(value).map_or_else(|error| error.to_string(), |row| format!("{row:?}"))
+        message_pack::decode::<T>(value)
+            .map_or_else(|error| error.to_string(), |row| format!("{row:?}"))
     }
     match TABLES[*table] {
         schema::BUCKET => message_pack::decode::<schema::BucketRow>(value).map_or_else(
             |error| error.to_string(),
             |row| match row.source {
                 None if !row.settings.documents.is_empty() => {
-                    let kinds: Vec<&str> = row.settings.documents.iter().map(ConfigKind::as_str).collect();
+                    let kinds: Vec<&str> =
+                        row.settings.documents.iter().map(ConfigKind::as_str).collect();
                     format!(
                         "{} of {}, version {} with {}",
                         row.id,
@@ -876,14 +967,22 @@ fn row_text((table, row_key): &(usize, Vec<u8>), value: &[u8]) -> String {
             Ok(schema::VersionRow::Marker(_)) => "delete marker".to_owned(),
             Err(error) => error.to_string(),
         },
-        schema::NULL_VERSION => message_pack::decode::<VersionOrder>(value)
-            .map_or_else(|error| error.to_string(), |order| format!("{}.{}", order.index, order.ordinal)),
+        schema::NULL_VERSION => message_pack::decode::<VersionOrder>(value).map_or_else(
+            |error| error.to_string(),
+            |order| format!("{}.{}", order.index, order.ordinal),
+        ),
         schema::SHARED_WRITE => of::<u64>(value),
         schema::LAYOUT => message_pack::decode::<Vec<BlockEntry>>(value)
             .map_or_else(|error| error.to_string(), |entries| blocks_text(&entries)),
         schema::UPLOAD => message_pack::decode::<schema::UploadRow>(value).map_or_else(
             |error| error.to_string(),
-            |row| format!("{}, completed: {:?}", row.key, row.completed.map(|done| done.etag.to_string())),
+            |row| {
+                format!(
+                    "{}, completed: {:?}",
+                    row.key,
+                    row.completed.map(|done| done.etag.to_string())
+                )
+            },
         ),
         schema::UPLOAD_DONE => message_pack::decode::<schema::UploadDoneRow>(value).map_or_else(
             |error| error.to_string(),
@@ -897,7 +996,12 @@ fn row_text((table, row_key): &(usize, Vec<u8>), value: &[u8]) -> String {
             |error| error.to_string(),
             |row| {
                 let key = row.key.map_or(String::new(), |key| format!(" for {key}"));
-                format!("{:?} by {}{key}, {} references", row.state, short(row.owner), row.references)
+                format!(
+                    "{:?} by {}{key}, {} references",
+                    row.state,
+                    short(row.owner),
+                    row.references
+                )
             },
         ),
         schema::BLOCK_REF => message_pack::decode::<schema::BlockRefRow>(value)
@@ -908,7 +1012,9 @@ fn row_text((table, row_key): &(usize, Vec<u8>), value: &[u8]) -> String {
             |error| error.to_string(),
             |row| format!("of {:?}, {} buckets, {:?}", row.owner.0, row.buckets, row.quota),
         ),
-        schema::ACCESS if row_key.starts_with(schema::ACCESS_USER.as_bytes()) => of::<schema::UserRow>(value),
+        schema::ACCESS if row_key.starts_with(schema::ACCESS_USER.as_bytes()) => {
+            of::<schema::UserRow>(value)
+        }
         schema::ACCESS if row_key.starts_with(schema::ACCESS_ENCRYPTION_KEY.as_bytes()) => {
             of::<schema::EncryptionKeyRow>(value)
         }
@@ -949,7 +1055,13 @@ fn reply_text(reply: &Reply) -> String {
         Reply::Done => "done\n".to_owned(),
         Reply::Rejected(rejection) => format!("rejected: {rejection}\n"),
         Reply::Lent(lent) => {
-            format!("loan {}: {}/{} and {} more\n", lent.id, lent.container, lent.first, lent.count - 1)
+            format!(
+                "loan {}: {}/{} and {} more\n",
+                lent.id,
+                lent.container,
+                lent.first,
+                lent.count - 1
+            )
         }
         Reply::Bucket(bucket) => format!("bucket {}\n", bucket.id),
         Reply::Committed(committed) => {
@@ -963,7 +1075,9 @@ fn reply_text(reply: &Reply) -> String {
             let lines: String = deleted.outcomes.iter().map(line).collect();
             let markers = deleted.markers.iter().flatten().map(|marker| match marker {
                 VersionName::Null => "delete marker null\n".to_owned(),
-                VersionName::Id(order) => format!("delete marker {}.{}\n", order.index, order.ordinal),
+                VersionName::Id(order) => {
+                    format!("delete marker {}.{}\n", order.index, order.ordinal)
+                }
             });
             lines + &markers.collect::<String>()
         }
@@ -1004,7 +1118,10 @@ fn blocks_of(text: &str) -> Result<Vec<BlockId>, Box<dyn Error>> {
     Ok((first..=last).map(|local| block_id(container, local)).collect())
 }
 
-fn entries_of(args: &mut ArgumentConsumer<'_>, length: u64) -> Result<Vec<BlockEntry>, Box<dyn Error>> {
+fn entries_of(
+    args: &mut ArgumentConsumer<'_>,
+    length: u64,
+) -> Result<Vec<BlockEntry>, Box<dyn Error>> {
     let mut entries = Vec::new();
     while let Some(block) = args.next_pos() {
         entries.extend(blocks_of(block)?.into_iter().map(|block| entry_of(block, length)));
@@ -1035,7 +1152,8 @@ impl Runner for Script {
 
 fn scripts_of(topic: &str) {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts").join(topic);
-    let mut paths: Vec<_> = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut paths: Vec<_> =
+        std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     assert!(!paths.is_empty());
     for path in paths {

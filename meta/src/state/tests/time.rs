@@ -97,7 +97,10 @@ fn rows_from_the_future_leave_their_queues_by_index() {
     assert_eq!(world.run(FinishHandover { batch: 1, ..Default::default() }), Reply::Worked(1));
 
     for (until_index, is_due) in [(queued - 1, false), (queued, true)] {
-        let next = work::next_due(&world.core.view(), Cutoff { before_ms: NOW_MS, until_index }, &|_| false);
+        let next =
+            work::next_due(&world.core.view(), Cutoff { before_ms: NOW_MS, until_index }, &|_| {
+                false
+            });
         assert_eq!(next.unwrap().is_some(), is_due);
     }
 }

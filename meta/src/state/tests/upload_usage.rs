@@ -1,4 +1,5 @@
-//! Uploads that an earlier version began. `invariants` checks the counters of all others after every command.
+//! Uploads that an earlier version began. `invariants` checks the counters of all others after
+//! every command.
 
 use wire::block::Replication;
 use wire::ids::WriteId;
@@ -35,8 +36,14 @@ fn uploads_of_an_earlier_version_are_replayed_alike_and_counted_once() {
     let (bucket, session) = (world.bucket.clone(), world.session(false));
     let mut blocks = world.borrow(8, 60);
     let mut add_part = |world: &mut World, upload, part| {
-        let commit =
-            commit_part(world.context(session), bucket.clone(), "k", upload, part, vec![blocks.remove(0)]);
+        let commit = commit_part(
+            world.context(session),
+            bucket.clone(),
+            "k",
+            upload,
+            part,
+            vec![blocks.remove(0)],
+        );
         world.run(commit)
     };
     let quota = Quota { bytes: Some(100), count: Some(1) };
@@ -59,7 +66,10 @@ fn uploads_of_an_earlier_version_are_replayed_alike_and_counted_once() {
     invariants::check_usage(&world.core.view());
 
     let refused = add_part(&mut world, uploads[1], 2);
-    assert!(matches!(refused, Reply::Rejected(Rejection::QuotaExceeded { wanted: 180, .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Reply::Rejected(Rejection::QuotaExceeded { wanted: 180, .. })),
+        "{refused:?}"
+    );
     assert!(matches!(add_part(&mut world, uploads[1], 1), Reply::Committed(_)));
 
     let context = world.context(session);

@@ -1,7 +1,7 @@
 //! Compares the versions of keys with a simple model after random commands.
 //!
-//! The model has a list of versions for each key, the newest first. It follows S3's description, and knows
-//! nothing of tables, places or shared data.
+//! The model has a list of versions for each key, the newest first. It follows S3's description,
+//! and knows nothing of tables, places or shared data.
 //!
 //! Not here: which blocks are in use (see `invariants`), what locks protect (see `locks`).
 
@@ -15,10 +15,10 @@ use wire::ids::{BlockId, VersionId};
 use wire::limits::PART_BYTES_MIN;
 use wire::names::KeyName;
 use wire::om::{
-    ChangeSettings, CommitKey, CopyKey, CopyOptions, DeleteKeys, DeleteMarker, DeletedVersion, KeyCommitted,
-    KeyHead, KeySettings, ListVersions, ObjectLock, Rejection, Retention, RetentionMode, RetentionPeriod,
-    SetObjectLock, SettingsChange, SettingsChanged, StorageClass, UserId, VersionItem, VersionName,
-    VersionPage, WriteCondition,
+    ChangeSettings, CommitKey, CopyKey, CopyOptions, DeleteKeys, DeleteMarker, DeletedVersion,
+    KeyCommitted, KeyHead, KeySettings, ListVersions, ObjectLock, Rejection, Retention,
+    RetentionMode, RetentionPeriod, SetObjectLock, SettingsChange, SettingsChanged, StorageClass,
+    UserId, VersionItem, VersionName, VersionPage, WriteCondition,
 };
 
 use super::model::{self, KEYS, World, key_name, other_ops};
@@ -72,8 +72,9 @@ pub(super) fn op() -> impl Strategy<Value = Op> {
     let version = proptest::option::of(0u8..6);
     let change = prop_oneof![
         any::<u8>().prop_map(Change::Tags),
-        (proptest::option::of((mode(), -1i8..4)), any::<bool>())
-            .prop_map(|(retained, bypasses_governance)| Change::Retention { retained, bypasses_governance }),
+        (proptest::option::of((mode(), -1i8..4)), any::<bool>()).prop_map(
+            |(retained, bypasses_governance)| Change::Retention { retained, bypasses_governance }
+        ),
         any::<bool>().prop_map(Change::LegalHold),
     ];
     let legal_hold = proptest::option::weighted(0.1, any::<bool>());
@@ -118,7 +119,9 @@ impl Version {
 
     fn item(&self, key: &KeyName, is_latest: bool) -> VersionItem {
         match self.clone() {
-            Self::Object(Object { head, .. }) => VersionItem::Object { key: key.clone(), head, is_latest },
+            Self::Object(Object { head, .. }) => {
+                VersionItem::Object { key: key.clone(), head, is_latest }
+            }
             Self::Marker(marker) => VersionItem::Marker { key: key.clone(), marker, is_latest },
         }
     }
@@ -148,8 +151,8 @@ impl Model {
             None => None,
             Some(lock) => lock.default_retention,
         };
-        let default =
-            default.map(|(mode, period)| Retention { mode, until_ms: self.now_ms + period.to_ms() });
+        let default = default
+            .map(|(mode, period)| Retention { mode, until_ms: self.now_ms + period.to_ms() });
         Ok(KeySettings { retention: given.retention.or(default), ..given })
     }
 
@@ -167,9 +170,10 @@ impl Model {
         let place = match version {
             None if versions.is_empty() => return Err(Rejection::NoSuchKey),
             None => 0,
-            Some(name) => {
-                versions.iter().position(|version| version.name() == name).ok_or(Rejection::NoSuchVersion)?
-            }
+            Some(name) => versions
+                .iter()
+                .position(|version| version.name() == name)
+                .ok_or(Rejection::NoSuchVersion)?,
         };
         match &versions[place] {
             Version::Object(_) => Ok(place),
@@ -177,7 +181,11 @@ impl Model {
         }
     }
 
-    fn object(&mut self, key: &KeyName, version: Option<VersionName>) -> Result<&mut Object, Rejection> {
+    fn object(
+        &mut self,
+        key: &KeyName,
+        version: Option<VersionName>,
+    ) -> Result<&mut Object, Rejection> {
         let place = self.place(key, version)?;
         match self.keys.get_mut(key).map(|versions| &mut versions[place]) {
             Some(Version::Object(object)) => Ok(object),
@@ -186,7 +194,11 @@ impl Model {
     }
 
     /// Deletes a version for good. Returns its name if it was a delete marker.
-    fn remove(&mut self, key: &KeyName, version: DeletedVersion) -> Result<Option<VersionName>, Rejection> {
+    fn remove(
+        &mut self,
+        key: &KeyName,
+        version: DeletedVersion,
+    ) -> Result<Option<VersionName>, Rejection> {
         let now_ms = self.now_ms;
         let Some(versions) = self.keys.get_mut(key) else { return Ok(None) };
         let Some(place) = versions.iter().position(|known| known.name() == version.name) else {
@@ -220,7 +232,11 @@ impl Model {
                 let is_allowed = match (object.settings.retention, retention) {
                     (None, _) => true,
                     (Some(old), _) if old.until_ms <= now_ms => true,
-                    (Some(old), _) if old.mode == RetentionMode::Governance && *bypasses_governance => true,
+                    (Some(old), _)
+                        if old.mode == RetentionMode::Governance && *bypasses_governance =>
+                    {
+                        true
+                    }
                     (Some(old), Some(new)) => new.mode == old.mode && new.until_ms >= old.until_ms,
                     (Some(_), None) => false,
                 };
@@ -301,7 +317,9 @@ impl Pair {
     fn chosen(&self, key: &KeyName, version: Chosen) -> Option<VersionName> {
         let versions = self.model.keys.get(key).map_or(&[][..], Vec::as_slice);
         version.map(|at| {
-            versions.get(usize::from(at) % versions.len().max(1)).map_or(VersionName::Null, Version::name)
+            versions
+                .get(usize::from(at) % versions.len().max(1))
+                .map_or(VersionName::Null, Version::name)
         })
     }
 
@@ -332,7 +350,14 @@ impl Pair {
                 let named = versions.into_iter().map(|(key, version, bypasses_governance)| {
                     let key = key_name(key);
                     let name = self.chosen(&key, version);
-                    (key, name.map(|name| DeletedVersion { name, bypasses_governance, judged_ms: None }))
+                    (
+                        key,
+                        name.map(|name| DeletedVersion {
+                            name,
+                            bypasses_governance,
+                            judged_ms: None,
+                        }),
+                    )
                 });
                 self.delete(named.collect());
             }
@@ -351,7 +376,8 @@ impl Pair {
                     default.map(|(mode, days)| (mode, RetentionPeriod::Days(u32::from(days))));
                 let lock = ObjectLock { default_retention };
                 let context = self.world.context(self.world.session(false));
-                let reply = self.run(SetObjectLock { context, bucket: self.world.bucket.clone(), lock });
+                let reply =
+                    self.run(SetObjectLock { context, bucket: self.world.bucket.clone(), lock });
                 self.world.refresh_bucket();
                 if self.model.is_enabled() {
                     assert_eq!(reply, Reply::Done);
@@ -365,7 +391,10 @@ impl Pair {
                 let change = match change {
                     Change::Tags(tag) => SettingsChange::Tags(tags(tag)),
                     Change::Retention { retained, bypasses_governance } => {
-                        SettingsChange::Retention { retention: self.retention(retained), bypasses_governance }
+                        SettingsChange::Retention {
+                            retention: self.retention(retained),
+                            bypasses_governance,
+                        }
                     }
                     Change::LegalHold(is_on) => SettingsChange::LegalHold(is_on),
                 };
@@ -423,7 +452,9 @@ impl Pair {
             context: self.world.context(self.world.session(false)),
             source_bucket: self.world.bucket.clone(),
             source_key: from,
-            source_version: source.as_ref().map_or_else(|_| VersionId::default(), |source| source.id),
+            source_version: source
+                .as_ref()
+                .map_or_else(|_| VersionId::default(), |source| source.id),
             bucket: self.world.bucket.clone(),
             key: to.clone(),
             condition: WriteCondition::None,
@@ -436,7 +467,12 @@ impl Pair {
         let committed = committed(self.run(copy));
         let object = source.and_then(|Object { head, blocks, settings, .. }| {
             let CopyOptions { tags, retention, legal_hold, .. } = options;
-            let given = KeySettings { tags: tags.unwrap_or(settings.tags), retention, legal_hold, acl: None };
+            let given = KeySettings {
+                tags: tags.unwrap_or(settings.tags),
+                retention,
+                legal_hold,
+                acl: None,
+            };
             Ok((head, blocks, self.model.settings_of_new(given)?))
         });
         self.expect(&to, committed, object);
@@ -504,7 +540,9 @@ impl Pair {
         assert!(markers.is_empty() || markers.len() == named.len());
         markers.resize(named.len(), None);
         assert_eq!(deleted.outcomes.len(), named.len());
-        for (((key, version), outcome), marker) in named.into_iter().zip(deleted.outcomes).zip(markers) {
+        for (((key, version), outcome), marker) in
+            named.into_iter().zip(deleted.outcomes).zip(markers)
+        {
             if let Some(version) = version {
                 let expected = self.model.remove(&key, version);
                 assert_eq!(outcome.map(|()| marker), expected, "{key:?} {version:?}");
@@ -529,8 +567,15 @@ impl Pair {
         let version = match name {
             VersionName::Null => None,
             VersionName::Id(order) => {
-                assert_eq!((order.time_ms, order.index), (self.model.now_ms, self.world.core.index));
-                Some(VersionId { index: order.index, ordinal: u32::from(order.ordinal), order_ms: None })
+                assert_eq!(
+                    (order.time_ms, order.index),
+                    (self.model.now_ms, self.world.core.index)
+                );
+                Some(VersionId {
+                    index: order.index,
+                    ordinal: u32::from(order.ordinal),
+                    order_ms: None,
+                })
             }
         };
         assert_eq!(version.is_some(), is_enabled);
@@ -543,7 +588,8 @@ impl Pair {
             VersionRow::Object(row) => row,
             VersionRow::Marker(marker) => return Version::Marker(marker),
         };
-        let entries = layout::whole(&self.world.core.view(), rest.write_id, &rest.data, 100).unwrap();
+        let entries =
+            layout::whole(&self.world.core.view(), rest.write_id, &rest.data, 100).unwrap();
         let blocks = entries.unwrap().into_iter().map(|entry| entry.block).collect();
         Version::Object(Object { id: rest.version, head, blocks, settings: rest.state.settings })
     }
@@ -553,7 +599,10 @@ impl Pair {
         self.world.check();
         let view = self.world.core.view();
         let bucket = self.world.found_bucket();
-        assert_eq!(bucket.versioning.map(|versioning| versioning.is_enabled), self.model.versioning);
+        assert_eq!(
+            bucket.versioning.map(|versioning| versioning.is_enabled),
+            self.model.versioning
+        );
         assert_eq!(bucket.lock, self.model.lock);
         for (key, versions) in &self.model.keys {
             let visible = version::current(&view, bucket.id, key).unwrap();
@@ -562,7 +611,11 @@ impl Pair {
             assert_eq!(visible.as_ref(), versions.first().filter(is_object), "{key:?}");
             for version in versions {
                 let found = version::find(&view, bucket.id, key, version.name()).unwrap();
-                assert_eq!(found.map(|(_, row)| self.version(row)).as_ref(), Some(version), "{key:?}");
+                assert_eq!(
+                    found.map(|(_, row)| self.version(row)).as_ref(),
+                    Some(version),
+                    "{key:?}"
+                );
             }
         }
         let all = self.list(("", ""), None, 1000);
@@ -577,7 +630,12 @@ impl Pair {
     }
 
     /// Answers the request that continues a listing after an item.
-    fn list(&self, (prefix, delimiter): (&str, &str), after: Option<&VersionItem>, max: u32) -> VersionPage {
+    fn list(
+        &self,
+        (prefix, delimiter): (&str, &str),
+        after: Option<&VersionItem>,
+        max: u32,
+    ) -> VersionPage {
         let (key_after, version_after) = match after {
             None => ("", None),
             Some(VersionItem::Object { key, head, .. }) => (key.as_str(), Some(head.name())),
@@ -592,11 +650,13 @@ impl Pair {
             version_after,
             max,
         };
-        version_listing::list(&self.world.core.view(), &self.world.found_bucket(), &request).unwrap()
+        version_listing::list(&self.world.core.view(), &self.world.found_bucket(), &request)
+            .unwrap()
     }
 
-    /// Reads a listing page by page. `between` happens between the pages. A page may repeat what was listed
-    /// before, if the version after which it continues is gone. But it never leaves anything out.
+    /// Reads a listing page by page. `between` happens between the pages. A page may repeat what
+    /// was listed before, if the version after which it continues is gone. But it never leaves
+    /// anything out.
     fn check_pages(&mut self, listing: (&str, &str), max: u32, between: Vec<Between>) {
         let mut between = between.into_iter();
         let mut after: Option<VersionItem> = None;
@@ -647,13 +707,15 @@ impl Pair {
         let place = versions.iter().position(|version| version.name() == name).unwrap();
         let first = if removes_newer { 0 } else { place };
         let names = versions[first..=place].iter().map(Version::name);
-        let deleted = names.map(|name| DeletedVersion { name, bypasses_governance: true, judged_ms: None });
+        let deleted =
+            names.map(|name| DeletedVersion { name, bypasses_governance: true, judged_ms: None });
         let named: Vec<_> = deleted.map(|version| (key.clone(), Some(version))).collect();
         self.delete(named);
     }
 }
 
-/// Whether two items show the same version or prefix. A version becomes the latest if newer ones are deleted.
+/// Whether two items show the same version or prefix. A version becomes the latest if newer ones
+/// are deleted.
 fn is_same(left: &VersionItem, right: &VersionItem) -> bool {
     match (left, right) {
         (
@@ -691,7 +753,11 @@ enum Between {
 }
 
 fn between() -> impl Strategy<Value = Between> {
-    prop_oneof![Just(Between::RemoveLast), Just(Between::RemoveListed), op().prop_map(Between::Step)]
+    prop_oneof![
+        Just(Between::RemoveLast),
+        Just(Between::RemoveListed),
+        op().prop_map(Between::Step)
+    ]
 }
 
 proptest! {

@@ -20,7 +20,9 @@ use wire::chunk::ChunkRun;
 use wire::datanode::{FetchReplica, ReadBlock, WriteBlock};
 use wire::ids::{BlockId, ClusterId, ContainerId, Generation, LocalId, SessionId};
 use wire::scm::ReplicaReport;
-use wire::scm::{DatanodeAction, DatanodeCommand, HeartbeatReply, Registered, ScmReply, ScmRequest};
+use wire::scm::{
+    DatanodeAction, DatanodeCommand, HeartbeatReply, Registered, ScmReply, ScmRequest,
+};
 use wire::status::{Failure, Status};
 use wire::world::World;
 
@@ -118,19 +120,29 @@ impl World for TestWorld {
     }
 }
 
-/// Runs a test as the simulator runs nodes: in one thread, with time that jumps and randomness from `seed`.
+/// Runs a test as the simulator runs nodes: in one thread, with time that jumps and randomness from
+/// `seed`.
 pub fn simulated<F: Future>(seed: u64, test: F) -> F::Output {
     simulated_with(seed, |_| {}, test)
 }
 
 /// Like [`simulated`], and calls `on_step` at every durable step.
-pub fn simulated_with<F: Future>(seed: u64, on_step: impl Fn(&'static str) + 'static, test: F) -> F::Output {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+pub fn simulated_with<F: Future>(
+    seed: u64,
+    on_step: impl Fn(&'static str) + 'static,
+    test: F,
+) -> F::Output {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime starts");
     let outcome = runtime.block_on(platform::node::scope(Some(1), async {
         let random = Cell::new(seed);
         let origin = tokio::time::Instant::now();
-        wire::world::install(Some(Rc::new(TestWorld { origin, random, on_step: Box::new(on_step) })));
+        wire::world::install(Some(Rc::new(TestWorld {
+            origin,
+            random,
+            on_step: Box::new(on_step),
+        })));
         test.await
     }));
     drop(runtime);
@@ -154,7 +166,9 @@ pub fn pattern(seed: u64, length: usize) -> Vec<u8> {
 
 /// Returns the offset of `needle` in `hay`.
 pub fn position_of(hay: &[u8], needle: &[u8]) -> u64 {
-    hay.windows(needle.len()).position(|window| window == needle).expect("the bytes are in the file") as u64
+    hay.windows(needle.len())
+        .position(|window| window == needle)
+        .expect("the bytes are in the file") as u64
 }
 
 impl Rig {
@@ -186,7 +200,8 @@ impl Rig {
         let probe = self.write_request(u64::MAX, 0, 1);
         let mut bad = probe.clone();
         bad.token.claim.count = 0;
-        // The datanode is registered once it denies a bad token. Before that it answers that it is not ready.
+        // The datanode is registered once it denies a bad token. Before that it answers that it is
+        // not ready.
         self.until_async(async |rig| {
             let run = ChunkRun::new(Bytes::from_static(b"x"));
             rig.datanode
@@ -198,7 +213,8 @@ impl Rig {
         .await;
     }
 
-    /// Restarts the datanode. Unless orderly, this is a power cut that keeps all synced bytes and some others.
+    /// Restarts the datanode. Unless orderly, this is a power cut that keeps all synced bytes and
+    /// some others.
     pub async fn restart(&mut self, is_orderly: bool) {
         if is_orderly {
             self.datanode.shutdown().await;
@@ -256,7 +272,12 @@ impl Rig {
     }
 
     /// Writes a block in one request.
-    pub async fn write(&self, container: u64, local: u64, data: &[u8]) -> Result<BlockEntry, Failure> {
+    pub async fn write(
+        &self,
+        container: u64,
+        local: u64,
+        data: &[u8],
+    ) -> Result<BlockEntry, Failure> {
         let request = self.write_request(container, local, data.len() as u64);
         let block = request.block;
         let run = ChunkRun::new(Bytes::copy_from_slice(data));
@@ -267,7 +288,8 @@ impl Rig {
         Ok(entry(block, receipt))
     }
 
-    /// Writes a block as a stream of runs. Its length counts as unknown if `reserved` is larger than the data.
+    /// Writes a block as a stream of runs. Its length counts as unknown if `reserved` is larger
+    /// than the data.
     pub async fn stream(
         &self,
         container: u64,
@@ -278,15 +300,22 @@ impl Rig {
         let mut request = self.write_request(container, local, reserved);
         request.is_exact = reserved == data.len() as u64;
         let block = request.block;
-        let runs: Vec<_> =
-            data.chunks(1 << 20).map(|run| Ok(ChunkRun::new(Bytes::copy_from_slice(run)))).collect();
+        let runs: Vec<_> = data
+            .chunks(1 << 20)
+            .map(|run| Ok(ChunkRun::new(Bytes::copy_from_slice(run))))
+            .collect();
         let body = Box::pin(futures_util::stream::iter(runs));
         let receipt = self.datanode.write_block(request, body).await?;
         Ok(entry(block, receipt))
     }
 
     /// Reads a range and returns exactly its bytes.
-    pub async fn read(&self, entry: &BlockEntry, offset: u64, length: u64) -> Result<Vec<u8>, Failure> {
+    pub async fn read(
+        &self,
+        entry: &BlockEntry,
+        offset: u64,
+        length: u64,
+    ) -> Result<Vec<u8>, Failure> {
         let mut runs = self.datanode.read_block(self.read_request(entry, offset, length)).await?;
         let mut bytes = Vec::new();
         while let Some(run) = runs.next().await {
@@ -299,7 +328,12 @@ impl Rig {
     }
 
     pub fn make_command(&self, container: u64, action: DatanodeAction) -> DatanodeCommand {
-        DatanodeCommand { container: ContainerId(container), generation: Generation(1), term: 1, action }
+        DatanodeCommand {
+            container: ContainerId(container),
+            generation: Generation(1),
+            term: 1,
+            action,
+        }
     }
 
     pub async fn command(&self, container: u64, action: DatanodeAction) {
@@ -338,7 +372,9 @@ impl Rig {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), wait).await.expect("the condition comes true");
+        tokio::time::timeout(Duration::from_secs(60), wait)
+            .await
+            .expect("the condition comes true");
     }
 }
 

@@ -10,11 +10,11 @@
 //!
 //! Invariants:
 //! * Ids are given once, in ascending order, also across restarts.
-//! * Every VALID replica holds every acknowledged block. So `degrade` answers `Accepted` only if every replica that is
-//!   VALID afterwards has acknowledged.
+//! * Every VALID replica holds every acknowledged block. So `degrade` answers `Accepted` only if
+//!   every replica that is VALID afterwards has acknowledged.
 //! * CLOSED means that every VALID replica has durably sealed, and that there is at least one.
-//! * A container is in `active` exactly while it is OPEN or CLOSING. It is in `tended` exactly while one of its
-//!   replicas is COPYING or DELETING.
+//! * A container is in `active` exactly while it is OPEN or CLOSING. It is in `tended` exactly
+//!   while one of its replicas is COPYING or DELETING.
 //! * Only OM makes a container DELETING.
 //!
 //! Not here: why a container is closed (`prepare`), what becomes of its replicas (`replica`).
@@ -26,7 +26,9 @@ use wire::ids::{ContainerId, DatanodeId, Generation, LocalId};
 use wire::scm::{ContainerState, Degraded};
 
 use super::{Reply, advance_clock, last_number, lease, next_number, pipeline};
-use crate::command::{CloseContainers, DegradeContainer, MakeUpForLoss, RaiseContainers, SealContainer};
+use crate::command::{
+    CloseContainers, DegradeContainer, MakeUpForLoss, RaiseContainers, SealContainer,
+};
 use crate::schema::{
     ACTIVE, CONTAINER, ContainerRow, DATANODE, DatanodeRow, META, ReplicaRow, ReplicaState, TENDED,
     active_containers, container, load, meta, save,
@@ -35,7 +37,8 @@ use crate::schema::{
 /// The generation of a new container's replicas. A copy made later has a higher one.
 pub(crate) const FIRST_GENERATION: Generation = Generation(1);
 
-/// Returns the minimum number of members of a new container. Two are enough for THREE, under-replicated at first.
+/// Returns the minimum number of members of a new container. Two are enough for THREE,
+/// under-replicated at first.
 pub(crate) const fn replicas_min(replication: Replication) -> usize {
     match replication {
         Replication::One => 1,
@@ -89,7 +92,10 @@ fn new_row(
 }
 
 /// OPEN -> CLOSING. OM ends the leases of these containers at its next call.
-pub(super) fn close(batch: &mut WriteBatch<'_>, command: &CloseContainers) -> Result<Reply, StoreError> {
+pub(super) fn close(
+    batch: &mut WriteBatch<'_>,
+    command: &CloseContainers,
+) -> Result<Reply, StoreError> {
     let mut open = Vec::new();
     for id in &command.containers {
         if let Some(row) = container(batch, *id)?.filter(|row| row.state == ContainerState::Open) {
@@ -118,7 +124,10 @@ pub(super) fn date_back(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<()
 }
 
 /// CLOSING -> CLOSED if `sealed` names every VALID replica.
-pub(super) fn seal(batch: &mut WriteBatch<'_>, command: &SealContainer) -> Result<Reply, StoreError> {
+pub(super) fn seal(
+    batch: &mut WriteBatch<'_>,
+    command: &SealContainer,
+) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
     if row.state == ContainerState::Closing && row.is_sealed_by(&command.sealed) {
         row.state = ContainerState::Closed;
@@ -127,10 +136,14 @@ pub(super) fn seal(batch: &mut WriteBatch<'_>, command: &SealContainer) -> Resul
     Ok(Reply::Done)
 }
 
-/// Decides on a writer whose blocks are only on `acknowledged`. If the container is OPEN, the other replicas become
-/// INVALID and it takes no more writes. Later no replica is invalidated, because another writer may rely on it. The
-/// writer is then accepted only if no VALID replica lacks its blocks.
-pub(super) fn degrade(batch: &mut WriteBatch<'_>, command: &DegradeContainer) -> Result<Reply, StoreError> {
+/// Decides on a writer whose blocks are only on `acknowledged`. If the container is OPEN, the other
+/// replicas become INVALID and it takes no more writes. Later no replica is invalidated, because
+/// another writer may rely on it. The writer is then accepted only if no VALID replica lacks its
+/// blocks.
+pub(super) fn degrade(
+    batch: &mut WriteBatch<'_>,
+    command: &DegradeContainer,
+) -> Result<Reply, StoreError> {
     let refused = Ok(Reply::Degraded(Degraded::Refused));
     let Some(mut row) = container(batch, command.container)? else { return refused };
     if row.generation != command.generation {
@@ -164,7 +177,8 @@ pub(super) fn degrade(batch: &mut WriteBatch<'_>, command: &DegradeContainer) ->
     Ok(Reply::Degraded(Degraded::Accepted))
 }
 
-/// Deletes a container that OM has declared empty. OM refuses grants and commits for it from now on.
+/// Deletes a container that OM has declared empty. OM refuses grants and commits for it from now
+/// on.
 pub(super) fn retire(batch: &mut WriteBatch<'_>, id: ContainerId) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, id)? else {
         return Ok(Reply::Refused("this container was never opened"));
@@ -187,8 +201,12 @@ pub(super) fn retire(batch: &mut WriteBatch<'_>, id: ContainerId) -> Result<Repl
     Ok(Reply::Done)
 }
 
-/// Raises containers of one replica to three. Writers of an open one know only one member, so it is closed.
-pub(super) fn raise(batch: &mut WriteBatch<'_>, command: &RaiseContainers) -> Result<Reply, StoreError> {
+/// Raises containers of one replica to three. Writers of an open one know only one member, so it is
+/// closed.
+pub(super) fn raise(
+    batch: &mut WriteBatch<'_>,
+    command: &RaiseContainers,
+) -> Result<Reply, StoreError> {
     let mut raised = Vec::new();
     for id in &command.containers {
         let found = container(batch, *id)?.filter(|row| row.replication == Replication::One);
@@ -207,15 +225,17 @@ pub(super) fn raise(batch: &mut WriteBatch<'_>, command: &RaiseContainers) -> Re
     Ok(Reply::Done)
 }
 
-/// Makes up for a lost end of the log, and with it lost ids. Closes all open containers, continues numbers far beyond
-/// the last known ones, and restores containers that OM knows but the rest of the log does not.
+/// Makes up for a lost end of the log, and with it lost ids. Closes all open containers, continues
+/// numbers far beyond the last known ones, and restores containers that OM knows but the rest of
+/// the log does not.
 pub(super) fn make_up_for_loss(
     batch: &mut WriteBatch<'_>,
     command: MakeUpForLoss,
 ) -> Result<Reply, StoreError> {
     let now_ms = advance_clock(batch, command.now_ms)?;
     for id in active_containers(batch)? {
-        if let Some(mut row) = container(batch, id)?.filter(|row| row.state == ContainerState::Open) {
+        if let Some(mut row) = container(batch, id)?.filter(|row| row.state == ContainerState::Open)
+        {
             row.close(now_ms);
             save_container(batch, id, &row)?;
         }
@@ -293,7 +313,10 @@ impl ContainerRow {
 }
 
 /// Returns where a container can be read. None if it does not exist or has been deleted.
-pub(crate) fn locate(rows: &impl Rows, id: ContainerId) -> Result<Option<ContainerLocation>, StoreError> {
+pub(crate) fn locate(
+    rows: &impl Rows,
+    id: ContainerId,
+) -> Result<Option<ContainerLocation>, StoreError> {
     let Some(row) = container(rows, id)?.filter(|row| row.state != ContainerState::Deleted) else {
         return Ok(None);
     };

@@ -1,4 +1,5 @@
-//! Datanodes: their ids and addresses, when they started, and the state that operators have set for them.
+//! Datanodes: their ids and addresses, when they started, and the state that operators have set for
+//! them.
 //!
 //! Not here: whether they are alive (the leader's memory), what they hold (their reports).
 
@@ -10,14 +11,21 @@ use wire::ids::DatanodeId;
 use super::container::save_container;
 use super::{Reply, advance_clock};
 use crate::command::{ForgetDatanode, RegisterDatanode, SetDatanode};
-use crate::schema::{DATANODE, DatanodeRow, OperationalState, container, load, parse_datanode, save, scan};
+use crate::schema::{
+    DATANODE, DatanodeRow, OperationalState, container, load, parse_datanode, save, scan,
+};
 
 /// Records a datanode that has started or has changed.
-pub(super) fn register(batch: &mut WriteBatch<'_>, command: RegisterDatanode) -> Result<Reply, StoreError> {
+pub(super) fn register(
+    batch: &mut WriteBatch<'_>,
+    command: RegisterDatanode,
+) -> Result<Reply, StoreError> {
     let row_key = *command.datanode.id.0.as_bytes();
     let known: Option<DatanodeRow> = load(batch, DATANODE, &row_key)?;
-    let (operational, maintenance_until_ms) =
-        known.map_or((OperationalState::InService, None), |row| (row.operational, row.maintenance_until_ms));
+    let (operational, maintenance_until_ms) = known
+        .map_or((OperationalState::InService, None), |row| {
+            (row.operational, row.maintenance_until_ms)
+        });
     let row = DatanodeRow {
         address: command.datanode.address,
         incarnation: command.incarnation,
@@ -32,13 +40,15 @@ pub(super) fn register(batch: &mut WriteBatch<'_>, command: RegisterDatanode) ->
     Ok(Reply::Done)
 }
 
-/// Records the state that operators have set for a datanode, or the next state that follows from it.
+/// Records the state that operators have set for a datanode, or the next state that follows from
+/// it.
 pub(super) fn set(batch: &mut WriteBatch<'_>, command: &SetDatanode) -> Result<Reply, StoreError> {
     let row_key = *command.datanode.0.as_bytes();
     let Some(mut row) = load::<DatanodeRow>(batch, DATANODE, &row_key)? else {
         return Ok(Reply::Refused("this datanode is not known"));
     };
-    // Two operators or two leaders may have acted at once, each after a check that was right by itself.
+    // Two operators or two leaders may have acted at once, each after a check that was right by
+    // itself.
     if let Some(needed) = command.others_in_service
         && others_in_service(batch, command.datanode)? < needed
     {
@@ -60,17 +70,21 @@ fn others_in_service(rows: &impl Rows, id: DatanodeId) -> Result<u64, StoreError
     Ok(count)
 }
 
-/// Removes a datanode's replicas, then the datanode. A container's last VALID replica stays in its row, so that the
-/// container is readable again if the datanode returns against all expectation. Until then the container counts as
-/// missing. It is deleted once OM has declared it empty.
-pub(super) fn forget(batch: &mut WriteBatch<'_>, command: &ForgetDatanode) -> Result<Reply, StoreError> {
+/// Removes a datanode's replicas, then the datanode. A container's last VALID replica stays in its
+/// row, so that the container is readable again if the datanode returns against all expectation.
+/// Until then the container counts as missing. It is deleted once OM has declared it empty.
+pub(super) fn forget(
+    batch: &mut WriteBatch<'_>,
+    command: &ForgetDatanode,
+) -> Result<Reply, StoreError> {
     let mut struck = Vec::new();
     for id in &command.containers {
         let Some(mut row) = container(batch, *id)? else { continue };
         let before = row.replicas.len();
         let has_other = row.valid().any(|replica| replica.datanode != command.datanode);
-        row.replicas
-            .retain(|replica| replica.datanode != command.datanode || (row_is_valid(replica) && !has_other));
+        row.replicas.retain(|replica| {
+            replica.datanode != command.datanode || (row_is_valid(replica) && !has_other)
+        });
         if row.replicas.len() < before {
             row.finish_deleting();
             struck.push((*id, row));

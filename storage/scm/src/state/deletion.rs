@@ -21,8 +21,8 @@ use super::Reply;
 use super::container::save_container;
 use crate::command::{LogDeletions, PassDeletions};
 use crate::schema::{
-    ContainerRow, DELETION, DeletionBatchRow, DeletionRow, META, ReplicaState, container, deletion_key, load,
-    meta, parse_deletion_key, save,
+    ContainerRow, DELETION, DeletionBatchRow, DeletionRow, META, ReplicaState, container,
+    deletion_key, load, meta, parse_deletion_key, save,
 };
 
 /// Maximum number of transactions that one command removes. The rest wait for the next command.
@@ -66,7 +66,10 @@ pub(super) fn log(batch: &mut WriteBatch<'_>, command: LogDeletions) -> Result<R
 }
 
 /// Removes the transactions that all replicas have done.
-pub(super) fn pass(batch: &mut WriteBatch<'_>, command: &PassDeletions) -> Result<Reply, StoreError> {
+pub(super) fn pass(
+    batch: &mut WriteBatch<'_>,
+    command: &PassDeletions,
+) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
     let through = row.passed_by_all(&command.done);
     if through <= row.purged_deletion {
@@ -91,9 +94,13 @@ pub(super) fn pass(batch: &mut WriteBatch<'_>, command: &PassDeletions) -> Resul
 }
 
 impl ContainerRow {
-    /// Returns the last transaction that every VALID and COPYING replica has made durable, or 0 if one of them has not
-    /// reported. If the container is being deleted or is gone, no replica needs to do any.
-    pub(crate) fn passed_by_all(&self, done: &[(wire::ids::DatanodeId, wire::ids::Generation, u64)]) -> u64 {
+    /// Returns the last transaction that every VALID and COPYING replica has made durable, or 0 if
+    /// one of them has not reported. If the container is being deleted or is gone, no replica needs
+    /// to do any.
+    pub(crate) fn passed_by_all(
+        &self,
+        done: &[(wire::ids::DatanodeId, wire::ids::Generation, u64)],
+    ) -> u64 {
         if matches!(self.state, ContainerState::Deleting | ContainerState::Deleted) {
             return self.last_deletion;
         }

@@ -1,10 +1,10 @@
 //! Leases: ranges of local ids of one OPEN container, granted to OM.
 //!
 //! Invariants:
-//! * No local id of a container is ever granted twice. The container's `next_local` only grows, and is saved with the
-//!   lease in one transaction.
-//! * A repeated request gets the same lease again, until that lease is returned. A later repeat gets a new lease that
-//!   OM does not know, which OM's next `SyncLeases` reveals.
+//! * No local id of a container is ever granted twice. The container's `next_local` only grows, and
+//!   is saved with the lease in one transaction.
+//! * A repeated request gets the same lease again, until that lease is returned. A later repeat
+//!   gets a new lease that OM does not know, which OM's next `SyncLeases` reveals.
 //!
 //! Not here: loans, which belong to OM.
 
@@ -17,8 +17,8 @@ use wire::scm::{ContainerState, Lease};
 use super::{Reply, advance_clock, container as containers, next_number, pipeline};
 use crate::command::GrantLease;
 use crate::schema::{
-    CONTAINER, ContainerRow, LEASE, LOCAL_IDS_MAX, LeaseRow, REQUEST, container, corrupt, load, meta, save,
-    scan,
+    CONTAINER, ContainerRow, LEASE, LOCAL_IDS_MAX, LeaseRow, REQUEST, container, corrupt, load,
+    meta, save, scan,
 };
 
 /// Grants a lease.
@@ -45,7 +45,8 @@ pub(super) fn grant(batch: &mut WriteBatch<'_>, command: GrantLease) -> Result<R
     row.next_local = LocalId(first.0 + command.count);
     containers::save_container(batch, container_id, &row)?;
     let id = LeaseId(next_number(batch, meta::LAST_LEASE)?);
-    let lease = LeaseRow { container: container_id, first, count: command.count, request: command.request };
+    let lease =
+        LeaseRow { container: container_id, first, count: command.count, request: command.request };
     save(batch, LEASE, &id.to_be_bytes(), &lease)?;
     save(batch, REQUEST, &request_key, &id)?;
     Ok(Reply::Lease(Box::new(describe(batch, id)?)))
@@ -62,7 +63,10 @@ pub(super) fn is_leased(rows: &impl Rows, container: ContainerId) -> Result<bool
 }
 
 /// Removes leases whose end OM has logged. Unknown ones were returned before.
-pub(super) fn give_back(batch: &mut WriteBatch<'_>, leases: &[LeaseId]) -> Result<Reply, StoreError> {
+pub(super) fn give_back(
+    batch: &mut WriteBatch<'_>,
+    leases: &[LeaseId],
+) -> Result<Reply, StoreError> {
     let mut standing = Vec::new();
     for id in leases {
         if let Some(row) = load::<LeaseRow>(batch, LEASE, &id.to_be_bytes())? {
@@ -85,10 +89,11 @@ impl ContainerRow {
 
 fn describe(rows: &impl Rows, id: LeaseId) -> Result<Lease, StoreError> {
     let lease_key = id.to_be_bytes();
-    let lease: LeaseRow = load(rows, LEASE, &lease_key)?.ok_or_else(|| corrupt(LEASE, &lease_key))?;
+    let lease: LeaseRow =
+        load(rows, LEASE, &lease_key)?.ok_or_else(|| corrupt(LEASE, &lease_key))?;
     let container_id: ContainerId = lease.container;
-    let row =
-        container(rows, container_id)?.ok_or_else(|| corrupt(CONTAINER, &container_id.to_be_bytes()))?;
+    let row = container(rows, container_id)?
+        .ok_or_else(|| corrupt(CONTAINER, &container_id.to_be_bytes()))?;
     Ok(Lease {
         id,
         container: container_id,

@@ -1,7 +1,8 @@
-//! The core: applies logged commands to rows. Pure: it uses no clock, no randomness and no settings.
+//! The core: applies logged commands to rows. Pure: it uses no clock, no randomness and no
+//! settings.
 //!
-//! There is one file per noun. `apply` checks again what `prepare` saw, because the state may have changed in between.
-//! A command that is applied twice has the same effect as if applied once.
+//! There is one file per noun. `apply` checks again what `prepare` saw, because the state may have
+//! changed in between. A command that is applied twice has the same effect as if applied once.
 //!
 //! Not here: liveness and reports (`prepare`), the calls (`server`).
 
@@ -33,7 +34,8 @@ pub(crate) enum Reply {
     Lease(Box<Lease>),
     /// No open container fits and the command names no datanodes for a new one.
     NoContainer,
-    /// An earlier part of the batch is missing, because another batch with the same number came in between.
+    /// An earlier part of the batch is missing, because another batch with the same number came in
+    /// between.
     OutOfOrder,
     /// Whether a writer may leave out the replicas that did not acknowledge.
     Degraded(Degraded),
@@ -50,8 +52,9 @@ impl StateMachine for ScmState {
     const TABLES: &'static [Table] = TABLES;
 
     fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Reply, StoreError> {
-        let command = Command::decode(entry.command)
-            .expect("the log holds commands of this version or an older one; a newer binary wrote this");
+        let command = Command::decode(entry.command).expect(
+            "the log holds commands of this version or an older one; a newer binary wrote this",
+        );
         apply(batch, command)
     }
 }

@@ -43,8 +43,9 @@ pub(super) fn create(
 
 /// Returns the pipeline as writers need it, with the members' current addresses.
 pub(super) fn describe(rows: &impl Rows, id: PipelineId) -> Result<Pipeline, StoreError> {
-    let row: PipelineRow =
-        load(rows, PIPELINE, &id.to_be_bytes())?.ok_or_else(|| corrupt(PIPELINE, &id.to_be_bytes()))?;
-    let members = row.members.iter().map(|member| address(rows, *member)).collect::<Result<_, _>>()?;
+    let row: PipelineRow = load(rows, PIPELINE, &id.to_be_bytes())?
+        .ok_or_else(|| corrupt(PIPELINE, &id.to_be_bytes()))?;
+    let members =
+        row.members.iter().map(|member| address(rows, *member)).collect::<Result<_, _>>()?;
     Ok(Pipeline { id, replication: row.replication, members })
 }

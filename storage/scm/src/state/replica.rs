@@ -10,10 +10,12 @@
 //! ```
 //!
 //! Invariants:
-//! * Every VALID replica holds every acknowledged block of its container. So only replicas of CLOSED containers are
-//!   copied, and a copy becomes VALID only while its source is VALID. The exceptions are damage, and a replica that
-//!   was reinstated because of damage to all others. A read-back finds what these lack.
-//! * No command removes a container's last VALID replica, unless OM has declared the container empty.
+//! * Every VALID replica holds every acknowledged block of its container. So only replicas of
+//!   CLOSED containers are copied, and a copy becomes VALID only while its source is VALID. The
+//!   exceptions are damage, and a replica that was reinstated because of damage to all others. A
+//!   read-back finds what these lack.
+//! * No command removes a container's last VALID replica, unless OM has declared the container
+//!   empty.
 //! * A datanode has at most one replica of a container.
 //! * A generation is given only once.
 //! * A replica is dropped only after this was logged.
@@ -27,11 +29,13 @@ use wire::scm::ContainerState;
 use super::container::save_container;
 use super::{Reply, advance_clock};
 use crate::command::{
-    BeginCopy, DeleteReplicas, EndCopy, ForgetReplicas, InvalidateReplicas, KeepReplica, ReinstateReplica,
+    BeginCopy, DeleteReplicas, EndCopy, ForgetReplicas, InvalidateReplicas, KeepReplica,
+    ReinstateReplica,
 };
 use crate::schema::{ContainerRow, ReplicaRow, ReplicaState, container};
 
-/// VALID -> INVALID, except for the last one. An open container is closed, or writers would go on without them.
+/// VALID -> INVALID, except for the last one. An open container is closed, or writers would go on
+/// without them.
 pub(super) fn invalidate(
     batch: &mut WriteBatch<'_>,
     command: &InvalidateReplicas,
@@ -51,8 +55,12 @@ pub(super) fn invalidate(
     Ok(Reply::Done)
 }
 
-/// Logs a COPYING replica on a datanode that has none, or that has an INVALID one, which the copy replaces.
-pub(super) fn begin_copy(batch: &mut WriteBatch<'_>, command: &BeginCopy) -> Result<Reply, StoreError> {
+/// Logs a COPYING replica on a datanode that has none, or that has an INVALID one, which the copy
+/// replaces.
+pub(super) fn begin_copy(
+    batch: &mut WriteBatch<'_>,
+    command: &BeginCopy,
+) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else {
         return Ok(Reply::Refused("this container was never opened"));
     };
@@ -82,7 +90,8 @@ pub(super) fn begin_copy(batch: &mut WriteBatch<'_>, command: &BeginCopy) -> Res
     Ok(Reply::Done)
 }
 
-/// COPYING -> VALID. DELETING if the source is no longer VALID, or if the copy lacks deletions that were purged.
+/// COPYING -> VALID. DELETING if the source is no longer VALID, or if the copy lacks deletions that
+/// were purged.
 pub(super) fn end_copy(batch: &mut WriteBatch<'_>, command: &EndCopy) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
     let life = (command.datanode, command.generation);
@@ -101,7 +110,8 @@ pub(super) fn end_copy(batch: &mut WriteBatch<'_>, command: &EndCopy) -> Result<
     Ok(Reply::Done)
 }
 
-/// COPYING or no row -> INVALID. The row then stands for whatever the datanode has of the container.
+/// COPYING or no row -> INVALID. The row then stands for whatever the datanode has of the
+/// container.
 pub(super) fn keep(batch: &mut WriteBatch<'_>, command: &KeepReplica) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
     let (datanode, generation) = command.replica;
@@ -109,10 +119,13 @@ pub(super) fn keep(batch: &mut WriteBatch<'_>, command: &KeepReplica) -> Result<
         return Ok(Reply::Done);
     }
 
-    let kept = ReplicaRow { datanode, generation, index: 0, state: ReplicaState::Invalid, source: None };
+    let kept =
+        ReplicaRow { datanode, generation, index: 0, state: ReplicaState::Invalid, source: None };
     match row.replicas.iter_mut().find(|replica| replica.datanode == datanode) {
         None => row.replicas.push(kept),
-        Some(copy) if copy.state == ReplicaState::Copying && copy.generation == generation => *copy = kept,
+        Some(copy) if copy.state == ReplicaState::Copying && copy.generation == generation => {
+            *copy = kept
+        }
         Some(_) => return Ok(Reply::Done),
     }
     save_container(batch, command.container, &row)?;
@@ -120,7 +133,10 @@ pub(super) fn keep(batch: &mut WriteBatch<'_>, command: &KeepReplica) -> Result<
 }
 
 /// INVALID -> VALID, in a CLOSED container.
-pub(super) fn reinstate(batch: &mut WriteBatch<'_>, command: &ReinstateReplica) -> Result<Reply, StoreError> {
+pub(super) fn reinstate(
+    batch: &mut WriteBatch<'_>,
+    command: &ReinstateReplica,
+) -> Result<Reply, StoreError> {
     let found = container(batch, command.container)?;
     let Some(mut row) = found.filter(|row| row.state == ContainerState::Closed) else {
         return Ok(Reply::Done);
@@ -136,7 +152,10 @@ pub(super) fn reinstate(batch: &mut WriteBatch<'_>, command: &ReinstateReplica) 
 }
 
 /// Any state -> DELETING, except for the last VALID replica.
-pub(super) fn delete(batch: &mut WriteBatch<'_>, command: &DeleteReplicas) -> Result<Reply, StoreError> {
+pub(super) fn delete(
+    batch: &mut WriteBatch<'_>,
+    command: &DeleteReplicas,
+) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
     let mut is_changed = false;
     for life in &command.replicas {
@@ -157,7 +176,10 @@ pub(super) fn delete(batch: &mut WriteBatch<'_>, command: &DeleteReplicas) -> Re
 }
 
 /// Removes the rows of DELETING replicas that are gone.
-pub(super) fn forget(batch: &mut WriteBatch<'_>, command: &ForgetReplicas) -> Result<Reply, StoreError> {
+pub(super) fn forget(
+    batch: &mut WriteBatch<'_>,
+    command: &ForgetReplicas,
+) -> Result<Reply, StoreError> {
     let Some(mut row) = container(batch, command.container)? else { return Ok(Reply::Done) };
     let before = row.replicas.len();
     row.replicas.retain(|replica| {
@@ -196,12 +218,16 @@ impl ContainerRow {
     }
 
     /// Changes a VALID replica, unless it is the last one.
-    fn change_valid(&mut self, datanode: DatanodeId, generation: Generation, state: ReplicaState) -> bool {
+    fn change_valid(
+        &mut self,
+        datanode: DatanodeId,
+        generation: Generation,
+        state: ReplicaState,
+    ) -> bool {
         let is_last = self.valid().count() <= 1 && !wire::planted::last_valid_marked_invalid();
-        let found = self
-            .replicas
-            .iter_mut()
-            .find(|replica| replica.life() == (datanode, generation) && replica.state == ReplicaState::Valid);
+        let found = self.replicas.iter_mut().find(|replica| {
+            replica.life() == (datanode, generation) && replica.state == ReplicaState::Valid
+        });
         match found {
             Some(replica) if !is_last => {
                 replica.state = state;

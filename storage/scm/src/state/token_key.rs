@@ -26,7 +26,8 @@ pub(super) fn add(batch: &mut WriteBatch<'_>, command: &AddTokenKey) -> Result<R
         .collect();
     let now_ms = advance_clock(batch, command.now_ms)?;
     let id = next_number(batch, meta::LAST_TOKEN_KEY)?;
-    let row = TokenKeyRow { secret: command.secret, created_ms: now_ms, expires_ms: command.expires_ms };
+    let row =
+        TokenKeyRow { secret: command.secret, created_ms: now_ms, expires_ms: command.expires_ms };
     save(batch, TOKEN_KEY, &id.to_be_bytes(), &row)?;
     for id in expired {
         batch.delete(TOKEN_KEY, &u64::from(id).to_be_bytes())?;
@@ -36,8 +37,11 @@ pub(super) fn add(batch: &mut WriteBatch<'_>, command: &AddTokenKey) -> Result<R
 
 /// Makes the keys from the future count as made now, so that they are rotated and expire as usual.
 pub(super) fn date_back(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
-    for (key, created_ms) in all_keys(batch)?.into_iter().filter(|(_, created_ms)| *created_ms > now_ms) {
-        // A key that was made after the clock came back may expire before its date. Then the expiry is right.
+    for (key, created_ms) in
+        all_keys(batch)?.into_iter().filter(|(_, created_ms)| *created_ms > now_ms)
+    {
+        // A key that was made after the clock came back may expire before its date. Then the expiry
+        // is right.
         let life_ms = key.expires_ms.checked_sub(created_ms);
         let expires_ms = life_ms.map_or(key.expires_ms, |life_ms| now_ms + life_ms);
         let row = TokenKeyRow { secret: key.secret, created_ms: now_ms, expires_ms };
@@ -47,7 +51,10 @@ pub(super) fn date_back(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<()
 }
 
 /// Returns the keys that are valid at `now_ms`, oldest first, each with the time it was made.
-pub(crate) fn live_keys(rows: &impl Rows, now_ms: UnixMs) -> Result<Vec<(TokenKey, UnixMs)>, StoreError> {
+pub(crate) fn live_keys(
+    rows: &impl Rows,
+    now_ms: UnixMs,
+) -> Result<Vec<(TokenKey, UnixMs)>, StoreError> {
     let mut keys = all_keys(rows)?;
     keys.retain(|(key, _)| key.expires_ms > now_ms);
     Ok(keys)
@@ -58,7 +65,10 @@ fn all_keys(rows: &impl Rows) -> Result<Vec<(TokenKey, UnixMs)>, StoreError> {
     scan(rows, TOKEN_KEY, &[], None, |row_key, row: TokenKeyRow| {
         // With one key a day, 32 bits outlast the machine.
         let id = parse_number(TOKEN_KEY, row_key)? as u32;
-        keys.push((TokenKey { id, secret: row.secret, expires_ms: row.expires_ms }, row.created_ms));
+        keys.push((
+            TokenKey { id, secret: row.secret, expires_ms: row.expires_ms },
+            row.created_ms,
+        ));
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(keys)

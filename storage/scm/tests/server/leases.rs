@@ -1,4 +1,5 @@
-//! Tests of leases: grants, containers that open and close, and the deletions and keys that datanodes receive.
+//! Tests of leases: grants, containers that open and close, and the deletions and keys that
+//! datanodes receive.
 
 use std::sync::Arc;
 
@@ -8,7 +9,9 @@ use wire::block::Replication;
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::limits::LEASE_IDS;
 use wire::operator::GetScmOverview;
-use wire::scm::{DatanodeAction, GrantLease, LocateContainers, LogDeletions, ReplicaReport, SyncLeases};
+use wire::scm::{
+    DatanodeAction, GrantLease, LocateContainers, LogDeletions, ReplicaReport, SyncLeases,
+};
 use wire::status::Status;
 
 use crate::rig::{CLUSTER, Cluster, DAY_MS, HandClock, config, members_of, registration, replica};
@@ -33,7 +36,10 @@ async fn lease_needs_a_datanode_and_repeats_are_one() {
     assert_ne!(avoiding.container, lease.container);
 
     let refused = cluster.grant(Replication::Three, 4, &[]).await.unwrap_err();
-    assert_eq!(refused.message, "replication THREE awaits 2 more datanodes (1 of 3 can be written)");
+    assert_eq!(
+        refused.message,
+        "replication THREE awaits 2 more datanodes (1 of 3 can be written)"
+    );
     cluster.register(2, 20).await;
     cluster.register(3, 30).await;
     let three = cluster.grant(Replication::Three, 4, &[]).await.unwrap();
@@ -81,7 +87,10 @@ async fn full_container_is_sealed_and_its_leases_end() {
         (reply.commands[0].container, &reply.commands[0].action),
         (lease.container, &DatanodeAction::Close)
     );
-    assert!(cluster.heartbeat(1, 10, Vec::new()).await.commands.is_empty(), "told once, then given time");
+    assert!(
+        cluster.heartbeat(1, 10, Vec::new()).await.commands.is_empty(),
+        "told once, then given time"
+    );
     cluster.clock.advance_ms(5000);
     assert_eq!(cluster.heartbeat(1, 10, Vec::new()).await.commands.len(), 1, "told again");
 
@@ -116,14 +125,16 @@ async fn containers_open_up_to_the_wanted_number_and_never_beyond_the_limit() {
     assert_eq!(containers[..2], [1, 2]);
     assert!(containers[2..].iter().all(|id| [1, 2].contains(id)), "{containers:?}");
 
-    // OM was refused by both, so another one is opened. Then the limit is reached, and the fullest one is closed.
+    // OM was refused by both, so another one is opened. Then the limit is reached, and the fullest
+    // one is closed.
     assert_eq!(cluster.grant(Replication::One, 5, &[1, 2]).await.unwrap().container.0, 3);
     let mut report = replica(ContainerId(2));
     report.written_bytes = 10 << 20;
     cluster.heartbeat(1, 10, vec![replica(ContainerId(1)), report]).await;
     assert_eq!(cluster.grant(Replication::One, 6, &[1, 2, 3]).await.unwrap().container.0, 4);
     let reply = cluster.heartbeat(1, 10, Vec::new()).await;
-    let told: Vec<_> = reply.commands.iter().map(|command| (command.container.0, &command.action)).collect();
+    let told: Vec<_> =
+        reply.commands.iter().map(|command| (command.container.0, &command.action)).collect();
     assert_eq!(told, [(2, &DatanodeAction::Close)]);
     cluster.scm.shutdown().await;
 }
@@ -140,9 +151,16 @@ async fn failed_disks_and_unhealthy_or_sealed_replicas_take_no_writes() {
         let other = cluster.grant(Replication::One, request + 10, &[]).await.unwrap();
         assert_ne!(other.container, lease.container);
         let (held, ended) = (vec![lease.id], vec![other.id]);
-        assert_eq!(call_scm(&*cluster.scm, SyncLeases { held, ended }).await.unwrap().end, [lease.id]);
+        assert_eq!(
+            call_scm(&*cluster.scm, SyncLeases { held, ended }).await.unwrap().end,
+            [lease.id]
+        );
         // A report about another generation of the replica says nothing about this one.
-        let stray = ReplicaReport { generation: Generation(9), is_sealed: true, ..replica(other.container) };
+        let stray = ReplicaReport {
+            generation: Generation(9),
+            is_sealed: true,
+            ..replica(other.container)
+        };
         cluster.heartbeat(1, 10, vec![stray]).await;
         let again = cluster.grant(Replication::One, request + 20, &[]).await.unwrap();
         assert_eq!(again.container, other.container);
@@ -165,15 +183,21 @@ async fn faults_one_after_the_other_leave_a_place_to_write_at_once() {
     // Datanode 1 is killed. A writer reports that before SCM can know.
     let without_1 = cluster.grant_around(2, 1).await;
     assert_eq!(members_of(&without_1), [2, 3]);
-    // It is silent for five seconds. Leases on it end, to spare other writers, but containers stay open.
+    // It is silent for five seconds. Leases on it end, to spare other writers, but containers stay
+    // open.
     for _ in 0..5 {
         cluster.clock.advance_ms(1000);
         for number in 2..=3 {
-            cluster.heartbeat(number, 1, vec![replica(wide.container), replica(without_1.container)]).await;
+            cluster
+                .heartbeat(number, 1, vec![replica(wide.container), replica(without_1.container)])
+                .await;
         }
     }
     assert_eq!(cluster.ends(&[&wide, &without_1]).await, [wide.id]);
-    assert_eq!(cluster.grant(Replication::Three, 3, &[]).await.unwrap().container, without_1.container);
+    assert_eq!(
+        cluster.grant(Replication::Three, 3, &[]).await.unwrap().container,
+        without_1.container
+    );
 
     // It returns, and at once the next one fails: a member of the only container that was left.
     cluster.register(1, 2).await;
@@ -184,7 +208,11 @@ async fn faults_one_after_the_other_leave_a_place_to_write_at_once() {
         cluster.clock.advance_ms(1000);
         for number in 1..=3 {
             cluster
-                .heartbeat(number, if number == 1 { 2 } else { 1 }, vec![replica(without_2.container)])
+                .heartbeat(
+                    number,
+                    if number == 1 { 2 } else { 1 },
+                    vec![replica(without_2.container)],
+                )
                 .await;
         }
     }
@@ -233,7 +261,8 @@ async fn full_datanodes_take_writes_only_if_nobody_else_can() {
     // The old container gets no more leases, and a new one is opened without the full datanode.
     let lease = cluster.grant(Replication::Three, 2, &[]).await.unwrap();
     assert_ne!(lease.container, narrowed.container);
-    let members: Vec<u128> = lease.pipeline.members.iter().map(|member| member.id.0.as_u128()).collect();
+    let members: Vec<u128> =
+        lease.pipeline.members.iter().map(|member| member.id.0.as_u128()).collect();
     assert_eq!(members, [2, 3]);
     // A new container may have been opened for want of a better one, so it is kept for a while.
     for after_ms in [0, 3000, 3000] {
@@ -261,7 +290,8 @@ async fn what_is_nearly_full_or_has_failed_others_takes_writes_rather_than_what_
     call_scm(&*cluster.scm, full.clone()).await.unwrap();
     let beside_full = cluster.grant_around(1, 2).await;
     assert_eq!(members_of(&beside_full), [1, 3]);
-    // SCM knows two datanodes with space, but one of them has failed a writer. So the container is kept for a while.
+    // SCM knows two datanodes with space, but one of them has failed a writer. So the container is
+    // kept for a while.
     for (after_ms, expected) in [(0, vec![]), (4000, vec![]), (2000, vec![beside_full.id])] {
         cluster.clock.advance_ms(after_ms);
         call_scm(&*cluster.scm, full.clone()).await.unwrap();
@@ -281,7 +311,8 @@ async fn what_is_nearly_full_or_has_failed_others_takes_writes_rather_than_what_
     assert_eq!(members_of(&cluster.grant(Replication::Three, 4, &[]).await.unwrap()), [1, 2]);
     let last_resort = cluster.grant_around(5, 2).await;
     assert_eq!(members_of(&last_resort), [1, 3]);
-    // The complaint about 3 is older than this container. It ends no lease, and no other container is opened.
+    // The complaint about 3 is older than this container. It ends no lease, and no other container
+    // is opened.
     cluster.clock.advance_ms(1000);
     for number in 1..=3 {
         cluster.heartbeat(number, if number == 3 { 1 } else { 2 }, vec![]).await;
@@ -392,7 +423,8 @@ async fn beside_nearly_full_datanodes_one_container_serves_many_grants() {
         }
         call_scm(&*cluster.scm, registration).await.unwrap();
     }
-    // This writer has failed at 1, and 2 alone is too few for a container. So the nearly full ones are used too.
+    // This writer has failed at 1, and 2 alone is too few for a container. So the nearly full ones
+    // are used too.
     let mut containers = Vec::new();
     for request in 1..=5 {
         let lease = cluster.grant_around(request, 1).await;
@@ -427,7 +459,8 @@ async fn deletions_reach_the_datanode_until_it_has_passed_them() {
     };
     assert_eq!(actions, [delete(1, &[2, 3], 0), delete(2, &[4], 0)]);
 
-    // These were sent but are not done. No later one is sent, because the datanode would record only the last number.
+    // These were sent but are not done. No later one is sent, because the datanode would record
+    // only the last number.
     call_scm(&*cluster.scm, LogDeletions { batch: 2, blocks: vec![block(5)] }).await.unwrap();
     assert!(cluster.heartbeat(1, 10, Vec::new()).await.commands.is_empty());
 

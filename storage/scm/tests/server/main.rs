@@ -1,4 +1,5 @@
-//! Tests SCM through its service trait, with a real log and state in a fresh directory. The tests play the datanodes.
+//! Tests SCM through its service trait, with a real log and state in a fresh directory. The tests
+//! play the datanodes.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation ends the test")]
 

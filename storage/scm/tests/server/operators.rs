@@ -8,8 +8,8 @@ use wire::block::Replication;
 use wire::clock::Clock;
 use wire::ids::{ContainerId, DatanodeId};
 use wire::operator::{
-    CloseContainer, ContainerHealth, DatanodeWish, GetGroup, GetRepair, GetScmOverview, ListContainers,
-    ListDatanodes, ListPipelines, SetDatanode,
+    CloseContainer, ContainerHealth, DatanodeWish, GetGroup, GetRepair, GetScmOverview,
+    ListContainers, ListDatanodes, ListPipelines, SetDatanode,
 };
 use wire::status::Status;
 
@@ -31,14 +31,21 @@ async fn looks_at_all_containers_let_others_have_their_turn() {
     const CONTAINERS: usize = 40;
     let dir = tempfile::tempdir().unwrap();
     let mut small = config(dir.path());
-    (small.look_step, small.open_containers, small.open_containers_max) = (1, CONTAINERS, CONTAINERS);
+    (small.look_step, small.open_containers, small.open_containers_max) =
+        (1, CONTAINERS, CONTAINERS);
     let cluster = Cluster::open_with(small, Arc::default()).await;
     cluster.register(1, 1).await;
     for request in 1..=CONTAINERS as u64 {
         cluster.grant(Replication::One, request, &[]).await.unwrap();
     }
     let scm = &*cluster.scm;
-    let all = ListContainers { after: ContainerId(0), max: 100, state: None, datanode: None, health: None };
+    let all = ListContainers {
+        after: ContainerId(0),
+        max: 100,
+        state: None,
+        datanode: None,
+        health: None,
+    };
     let none = ListContainers { health: Some(ContainerHealth::Missing), ..all.clone() };
     let datanode = DatanodeId(Uuid::from_u128(1));
     let wish = SetDatanode { datanode, wish: DatanodeWish::Decommission, force: false };
@@ -54,7 +61,9 @@ async fn looks_at_all_containers_let_others_have_their_turn() {
     let (overview, viewing) = turns(call_scm(scm, GetScmOverview {})).await;
     assert_eq!(overview.unwrap().open, CONTAINERS as u64);
     let (refused, wishing) = turns(call_scm(scm, wish)).await;
-    assert!(refused.unwrap_err().message.starts_with("40 containers (1, 2, 3, 4, 5, ...) would stay"));
+    assert!(
+        refused.unwrap_err().message.starts_with("40 containers (1, 2, 3, 4, 5, ...) would stay")
+    );
     for count in [listing, repairing, finding, missed, viewing, wishing] {
         assert!(count >= CONTAINERS, "{count}");
     }
@@ -67,7 +76,8 @@ async fn second_process_with_one_id_and_wrong_clocks_are_refused() {
     let cluster = Cluster::open(dir.path()).await;
     let at = |port: u16, incarnation| {
         let mut registration = registration(CLUSTER, 1, incarnation);
-        registration.datanode.address = Some(std::net::SocketAddr::from(([127, 0, 0, 1], port)).into());
+        registration.datanode.address =
+            Some(std::net::SocketAddr::from(([127, 0, 0, 1], port)).into());
         registration
     };
     call_scm(&*cluster.scm, at(7001, 1)).await.unwrap();
@@ -99,12 +109,21 @@ async fn operators_see_what_there_is() {
     let group = call_scm(&*scm, GetGroup {}).await.unwrap();
     assert_eq!((&*group.group, group.leader), ("scm", Some(1)));
     let overview = call_scm(&*scm, GetScmOverview {}).await.unwrap();
-    assert_eq!(overview.awaiting, ["replication THREE awaits 2 more datanodes (1 of 3 can be written)"]);
+    assert_eq!(
+        overview.awaiting,
+        ["replication THREE awaits 2 more datanodes (1 of 3 can be written)"]
+    );
     let lease = fleet.cluster.grant(Replication::One, 1, &[]).await.unwrap();
     let pipelines = call_scm(&*scm, ListPipelines {}).await.unwrap();
     assert_eq!(pipelines.len(), 1);
     assert_eq!(pipelines[0].containers, [lease.container]);
-    let list = ListContainers { after: ContainerId(0), max: 10, state: None, datanode: None, health: None };
+    let list = ListContainers {
+        after: ContainerId(0),
+        max: 10,
+        state: None,
+        datanode: None,
+        health: None,
+    };
     assert_eq!(call_scm(&*scm, list.clone()).await.unwrap().len(), 1);
     let missing = ListContainers { health: Some(ContainerHealth::Missing), ..list };
     assert_eq!(call_scm(&*scm, missing).await.unwrap(), []);

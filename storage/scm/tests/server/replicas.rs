@@ -1,4 +1,5 @@
-//! Tests of replicas: repair, racks, datanodes that leave or are maintained, containers that are raised or retired.
+//! Tests of replicas: repair, racks, datanodes that leave or are maintained, containers that are
+//! raised or retired.
 
 use client::service::call_scm;
 use uuid::Uuid;
@@ -7,17 +8,19 @@ use wire::clock::Clock;
 use wire::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId};
 use wire::operator::{
     CloseContainer, ContainerDetails, ContainerHealth, DatanodeWish, GetRepair, GetScmOverview,
-    ListContainers, ListDatanodes, ListUnreadableBlocks, LivenessInfo, OperationalInfo, RaiseReplication,
-    SetDatanode,
+    ListContainers, ListDatanodes, ListUnreadableBlocks, LivenessInfo, OperationalInfo,
+    RaiseReplication, SetDatanode,
 };
 use wire::scm::{
     CheckBlocks, ContainerState, DatanodeAction, DegradeContainer, Degraded, GENERATION_UNKNOWN,
-    ListRetirable, LogDeletions, RegisterDatanode, ReplicaCondition, ReplicaReport, RetireContainer,
-    SyncLeases,
+    ListRetirable, LogDeletions, RegisterDatanode, ReplicaCondition, ReplicaReport,
+    RetireContainer, SyncLeases,
 };
 use wire::status::Status;
 
-use crate::rig::{CLUSTER, Cluster, Fleet, fleet_config, is_whole_on, registration, replica, valid_on};
+use crate::rig::{
+    CLUSTER, Cluster, Fleet, fleet_config, is_whole_on, registration, replica, valid_on,
+};
 
 #[tokio::test(start_paused = true)]
 async fn dead_node_is_replaced_after_the_delay_and_its_return_drops_the_excess() {
@@ -30,12 +33,18 @@ async fn dead_node_is_replaced_after_the_delay_and_its_return_drops_the_excess()
         fleet.beat().await;
     }
     let details = fleet.details(container).await;
-    assert_eq!((valid_on(&details).len(), details.replicas.len()), (3, 3), "dead, but it may come back");
+    assert_eq!(
+        (valid_on(&details).len(), details.replicas.len()),
+        (3, 3),
+        "dead, but it may come back"
+    );
     assert_eq!(details.health, [ContainerHealth::UnderReplicated]);
     assert_eq!(call_scm(&*fleet.cluster.scm, GetRepair {}).await.unwrap().under_replicated, 1);
 
     fleet
-        .until(container, |details| valid_on(details).contains(&spare) && !valid_on(details).contains(&dead))
+        .until(container, |details| {
+            valid_on(details).contains(&spare) && !valid_on(details).contains(&dead)
+        })
         .await;
     assert!(fleet.held.contains_key(&(dead, container.0)), "nobody told it yet");
     fleet.silent.clear();
@@ -55,7 +64,9 @@ async fn degraded_container_comes_back_to_three_on_the_same_nodes() {
     for number in 1..=3 {
         fleet.held.insert((number, container.0), replica(container));
     }
-    let ids = |numbers: &[u128]| numbers.iter().map(|number| DatanodeId(Uuid::from_u128(*number))).collect();
+    let ids = |numbers: &[u128]| {
+        numbers.iter().map(|number| DatanodeId(Uuid::from_u128(*number))).collect()
+    };
     let degrade = |generation, acknowledged: &[u128]| DegradeContainer {
         container,
         generation: Generation(generation),
@@ -74,12 +85,17 @@ async fn degraded_container_comes_back_to_three_on_the_same_nodes() {
     }
     // Writers can go on at once, without the datanode that failed.
     let next = fleet.cluster.grant(Replication::Three, 2, &[]).await.unwrap();
-    let members: Vec<u128> = next.pipeline.members.iter().map(|member| member.id.0.as_u128()).collect();
+    let members: Vec<u128> =
+        next.pipeline.members.iter().map(|member| member.id.0.as_u128()).collect();
     assert_eq!(members, [1, 2]);
     fleet.until(container, |details| is_whole_on(details, &[1, 2, 3])).await;
     let details = fleet.details(container).await;
     let copied = details.replicas.iter().find(|replica| replica.datanode.0.as_u128() == 3).unwrap();
-    assert_eq!(copied.generation, Generation(2), "the one that missed blocks was replaced, not taken back");
+    assert_eq!(
+        copied.generation,
+        Generation(2),
+        "the one that missed blocks was replaced, not taken back"
+    );
     scm.shutdown().await;
 }
 
@@ -131,7 +147,10 @@ async fn a_replica_whose_deletion_number_was_lost_is_kept_and_told_the_next_dele
         }
         let details = fleet.details(container).await;
         assert!(is_whole_on(&details, &[1, 2, 3]), "{details:?}");
-        assert!(details.replicas.iter().all(|replica| replica.generation == Generation(1)), "{details:?}");
+        assert!(
+            details.replicas.iter().all(|replica| replica.generation == Generation(1)),
+            "{details:?}"
+        );
     }
     fleet.cluster.scm.shutdown().await;
 }
@@ -140,14 +159,20 @@ async fn a_replica_whose_deletion_number_was_lost_is_kept_and_told_the_next_dele
 async fn container_of_one_rack_is_spread_once_another_rack_can_take_it() {
     let dir = tempfile::tempdir().unwrap();
     let mut fleet = Fleet::open(dir.path(), 3).await;
-    let in_rack =
-        |number, rack: &str| RegisterDatanode { rack: rack.to_owned(), ..registration(CLUSTER, number, 1) };
+    let in_rack = |number, rack: &str| RegisterDatanode {
+        rack: rack.to_owned(),
+        ..registration(CLUSTER, number, 1)
+    };
     let scm = fleet.cluster.scm.clone();
     for number in 1..=3 {
         call_scm(&*scm, in_rack(number, "a")).await.unwrap();
     }
     let (container, _) = fleet.closed(1).await;
-    assert_eq!(fleet.details(container).await.health, [ContainerHealth::Healthy], "there is one rack");
+    assert_eq!(
+        fleet.details(container).await.health,
+        [ContainerHealth::Healthy],
+        "there is one rack"
+    );
 
     // The only datanode of the second rack is full, so all replicas stay where they are.
     let mut full = in_rack(4, "b");
@@ -195,7 +220,9 @@ async fn decommissioned_node_is_emptied_then_forgotten() {
 
     fleet.wish(leaving, DatanodeWish::Decommission, false).await.unwrap();
     let others: Vec<u128> = (1..=4).filter(|number| *number != leaving).collect();
-    fleet.until(container, |details| others.iter().all(|other| valid_on(details).contains(other))).await;
+    fleet
+        .until(container, |details| others.iter().all(|other| valid_on(details).contains(other)))
+        .await;
     for _ in 0..2000 {
         if fleet.info(leaving).await.operational == OperationalInfo::Decommissioned {
             break;
@@ -204,7 +231,10 @@ async fn decommissioned_node_is_emptied_then_forgotten() {
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
     let info = fleet.info(leaving).await;
-    assert_eq!((info.operational, info.containers_needing_it), (OperationalInfo::Decommissioned, 0));
+    assert_eq!(
+        (info.operational, info.containers_needing_it),
+        (OperationalInfo::Decommissioned, 0)
+    );
 
     // Without another datanode, too few would be left.
     let refused = fleet.wish(others[0], DatanodeWish::Decommission, false).await.unwrap_err();
@@ -219,7 +249,8 @@ async fn decommissioned_node_is_emptied_then_forgotten() {
     fleet.silent = vec![leaving];
     let scm = fleet.cluster.scm.clone();
     let datanode = DatanodeId(Uuid::from_u128(leaving));
-    let forgetting = call_scm(&*scm, SetDatanode { datanode, wish: DatanodeWish::Forget, force: false });
+    let forgetting =
+        call_scm(&*scm, SetDatanode { datanode, wish: DatanodeWish::Forget, force: false });
     let silence = async {
         for _ in 0..5 {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -260,8 +291,11 @@ async fn what_a_forced_forget_gave_up_is_missing_until_its_keys_are_deleted() {
     // One container is closed and one is open. Both are on the only datanode.
     let (closed, open) = (ContainerId(1), ContainerId(2));
     for (request, container) in [(1, closed), (2, open)] {
-        let lease =
-            fleet.cluster.grant(Replication::One, request, &[1][..request as usize - 1]).await.unwrap();
+        let lease = fleet
+            .cluster
+            .grant(Replication::One, request, &[1][..request as usize - 1])
+            .await
+            .unwrap();
         assert_eq!(lease.container, container);
         let full = ReplicaReport { used_bytes: 15 << 20, ..replica(container) };
         fleet.held.insert((1, container.0), full);
@@ -270,7 +304,8 @@ async fn what_a_forced_forget_gave_up_is_missing_until_its_keys_are_deleted() {
             fleet.until(container, |details| details.state == ContainerState::Closed).await;
         }
     }
-    let deleted = LogDeletions { batch: 1, blocks: vec![BlockId { container: closed, local: LocalId(1) }] };
+    let deleted =
+        LogDeletions { batch: 1, blocks: vec![BlockId { container: closed, local: LocalId(1) }] };
     for number in 2..=3 {
         fleet.cluster.register(number, 1).await;
     }
@@ -282,7 +317,10 @@ async fn what_a_forced_forget_gave_up_is_missing_until_its_keys_are_deleted() {
     assert_eq!(call_scm(&*scm, ListRetirable { after, max: 10 }).await.unwrap(), []);
 
     fleet.wish(1, DatanodeWish::Forget, true).await.unwrap();
-    assert_eq!(fleet.wish(1, DatanodeWish::Forget, true).await.unwrap_err().status, Status::NotFound);
+    assert_eq!(
+        fleet.wish(1, DatanodeWish::Forget, true).await.unwrap_err().status,
+        Status::NotFound
+    );
     scm.shutdown().await;
     drop(scm);
     drop(std::mem::take(&mut fleet.held));
@@ -311,7 +349,8 @@ async fn what_a_forced_forget_gave_up_is_missing_until_its_keys_are_deleted() {
     fleet.beat().await;
     assert_eq!(call_scm(&*scm, GetScmOverview {}).await.unwrap().deletions_pending, 0);
 
-    // The datanode returns all the same. Its replicas no longer belong to any container, and are deleted.
+    // The datanode returns all the same. Its replicas no longer belong to any container, and are
+    // deleted.
     fleet.cluster.register(1, 1).await;
     fleet.silent.clear();
     fleet.held.insert((1, closed.0), ReplicaReport { is_sealed: true, ..replica(closed) });
@@ -344,7 +383,8 @@ async fn maintenance_waits_for_safety_and_ends_by_itself() {
     assert_eq!(details.health, [ContainerHealth::Healthy], "two elsewhere are enough for a while");
     assert!(is_whole_on(&details, &[1, 2, 3]));
     assert_eq!(fleet.info(1).await.liveness, LivenessInfo::Dead);
-    let refused = fleet.wish(2, DatanodeWish::Maintenance { until_ms: None }, false).await.unwrap_err();
+    let refused =
+        fleet.wish(2, DatanodeWish::Maintenance { until_ms: None }, false).await.unwrap_err();
     assert!(refused.message.contains("1 other datanodes are in service"), "{refused}");
 
     fleet.cluster.clock.advance_ms(3_000_000);
@@ -393,7 +433,8 @@ async fn retired_container_is_dropped_everywhere() {
     call_scm(&*scm, RetireContainer { container }).await.unwrap();
     fleet.until(container, |details| details.state == ContainerState::Deleted).await;
     assert!(
-        fleet.held.is_empty() || fleet.held.values().all(|held| held.condition == ReplicaCondition::Dropped)
+        fleet.held.is_empty()
+            || fleet.held.values().all(|held| held.condition == ReplicaCondition::Dropped)
     );
     assert_eq!(call_scm(&*scm, ListRetirable { after, max: 10 }).await.unwrap(), []);
 
@@ -423,7 +464,10 @@ async fn a_file_that_cannot_be_read_is_dropped_only_when_its_container_is_gone()
         cluster.clock.advance_ms(6000);
         let reply = cluster.heartbeat(1, 1, vec![unreadable.clone()]).await;
         drops.extend(
-            reply.commands.into_iter().filter(|command| command.action == DatanodeAction::DeleteReplica),
+            reply
+                .commands
+                .into_iter()
+                .filter(|command| command.action == DatanodeAction::DeleteReplica),
         );
     }
     assert_eq!(drops, [], "it may be the last, and readable after the next start");
@@ -451,7 +495,8 @@ async fn blocks_are_unreadable_if_no_replica_within_reach_has_them() {
     cluster.heartbeat(3, 1, lacks(&[7])).await;
     assert_eq!(unreadable().await, [(container.0, 7)]);
 
-    // OM names blocks that are in use. Each datanode is told once to check them. A missing container has none of them.
+    // OM names blocks that are in use. Each datanode is told once to check them. A missing
+    // container has none of them.
     let check = |container| CheckBlocks {
         container,
         first: LocalId(0),
@@ -463,7 +508,8 @@ async fn blocks_are_unreadable_if_no_replica_within_reach_has_them() {
     assert_eq!(unreadable().await, [(container.0, 7), (77, 1), (77, 2)]);
     let told = async |number| {
         let commands = cluster.heartbeat(number, 1, Vec::new()).await.commands;
-        let checks = commands.iter().filter(|told| matches!(told.action, DatanodeAction::CheckBlocks(_)));
+        let checks =
+            commands.iter().filter(|told| matches!(told.action, DatanodeAction::CheckBlocks(_)));
         checks.count()
     };
     assert_eq!((told(1).await, told(1).await, told(2).await, told(3).await), (1, 0, 1, 1));
@@ -511,7 +557,8 @@ async fn no_copy_replaces_the_last_copy_of_a_block_on_a_disk_that_is_out_of_serv
         fleet.held.get_mut(&(other, container.0)).unwrap().unreadable = vec![LocalId(1)];
     }
 
-    // A copy to the node's other disk would have a newer generation, and so replace the file that comes back.
+    // A copy to the node's other disk would have a newer generation, and so replace the file that
+    // comes back.
     fleet.until(container, |details| valid_on(details) == [2, 3]).await;
     for _ in 0..100 {
         fleet.beat().await;

@@ -1,4 +1,5 @@
-//! Test support: SCM in a fresh directory, its clock, and datanodes played by the test, one by one or as a fleet.
+//! Test support: SCM in a fresh directory, its clock, and datanodes played by the test, one by one
+//! or as a fleet.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,9 +15,9 @@ use wire::operator::{
     CloseContainer, ContainerDetails, DatanodeWish, GetContainers, ListDatanodes, SetDatanode,
 };
 use wire::scm::{
-    BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DegradeContainer, Degraded, DiskReport,
-    GrantLease, Heartbeat, HeartbeatReply, Lease, LiveBlockList, RegisterDatanode, Registered,
-    ReplicaCondition, ReplicaReport, SyncLeases, WantedBlockList,
+    BlocksReadBack, CheckBlocks, ContainerState, DatanodeAction, DegradeContainer, Degraded,
+    DiskReport, GrantLease, Heartbeat, HeartbeatReply, Lease, LiveBlockList, RegisterDatanode,
+    Registered, ReplicaCondition, ReplicaReport, SyncLeases, WantedBlockList,
 };
 use wire::status::Failure;
 
@@ -108,14 +109,20 @@ impl Cluster {
         avoid: &[u64],
     ) -> Result<Lease, Failure> {
         let avoid = avoid.iter().map(|id| ContainerId(*id)).collect();
-        call_scm(&*self.scm, GrantLease { replication, request, avoid, avoid_datanodes: Vec::new() }).await
+        call_scm(
+            &*self.scm,
+            GrantLease { replication, request, avoid, avoid_datanodes: Vec::new() },
+        )
+        .await
     }
 
     /// Grants a lease of three replicas to a writer that this datanode has just failed.
     pub(crate) async fn grant_around(&self, request: u64, without: u128) -> Lease {
         let avoid_datanodes = vec![DatanodeId(Uuid::from_u128(without))];
         let (replication, avoid) = (Replication::Three, Vec::new());
-        call_scm(&*self.scm, GrantLease { replication, request, avoid, avoid_datanodes }).await.unwrap()
+        call_scm(&*self.scm, GrantLease { replication, request, avoid, avoid_datanodes })
+            .await
+            .unwrap()
     }
 
     /// Returns which of these leases OM is told to end.
@@ -213,15 +220,21 @@ impl Fleet {
     /// Answers as OM that block 1 is live in each container that SCM asks for.
     async fn list_live_blocks(&self) {
         let scm = &*self.cluster.scm;
-        let synced = call_scm(scm, SyncLeases { held: Vec::new(), ended: Vec::new() }).await.unwrap();
+        let synced =
+            call_scm(scm, SyncLeases { held: Vec::new(), ended: Vec::new() }).await.unwrap();
         for WantedBlockList { container, first, ticket } in synced.wanted_lists {
-            let blocks =
-                CheckBlocks { container, first, last: LocalId(u64::MAX), live: vec![(LocalId(1), 1)] };
+            let blocks = CheckBlocks {
+                container,
+                first,
+                last: LocalId(u64::MAX),
+                live: vec![(LocalId(1), 1)],
+            };
             call_scm(scm, LiveBlockList { ticket, blocks }).await.unwrap();
         }
     }
 
-    /// Lets all datanodes that are not silent report everything they hold, and carry out their orders.
+    /// Lets all datanodes that are not silent report everything they hold, and carry out their
+    /// orders.
     pub(crate) async fn beat(&mut self) {
         self.list_live_blocks().await;
         for number in 1..=self.count {
@@ -238,14 +251,17 @@ impl Fleet {
             if self.with_failed_disk.contains(&number) {
                 disks.push(DiskReport { path: "disk1".to_owned(), is_failed: true, ..disk() });
             }
-            let mut reply = self.cluster.heartbeat_with_disks(number, 1, reports.clone(), disks).await;
+            let mut reply =
+                self.cluster.heartbeat_with_disks(number, 1, reports.clone(), disks).await;
             if reply.register_again {
                 let mut registration = registration(CLUSTER, number, 1);
                 registration.replicas = reports;
                 let registered = call_scm(&*self.cluster.scm, registration).await.unwrap();
                 reply.commands = registered.commands;
             }
-            self.held.retain(|key, report| key.0 != number || report.condition != ReplicaCondition::Dropped);
+            self.held.retain(|key, report| {
+                key.0 != number || report.condition != ReplicaCondition::Dropped
+            });
             for command in reply.commands {
                 let key = (number, command.container.0);
                 let mut report = self.held.get(&key).cloned().unwrap_or_else(|| ReplicaReport {
@@ -262,10 +278,12 @@ impl Fleet {
                         assert_eq!(token.claim.operation, BlockOperation::CopyReplica);
                         assert_ne!(source.id, DatanodeId(Uuid::from_u128(number)));
                         report.generation = command.generation;
-                        (report.is_sealed, report.condition) = (true, ReplicaCondition::CopyVerified);
+                        (report.is_sealed, report.condition) =
+                            (true, ReplicaCondition::CopyVerified);
                         let original = self.held.get(&(source.id.0.as_u128(), key.1));
-                        report.unreadable =
-                            original.map(|original| original.unreadable.clone()).unwrap_or_default();
+                        report.unreadable = original
+                            .map(|original| original.unreadable.clone())
+                            .unwrap_or_default();
                     }
                     DatanodeAction::DeleteBlocks { transaction, purged, .. } => {
                         assert_eq!(report.deletion_done.max(purged) + 1, transaction);
@@ -282,7 +300,9 @@ impl Fleet {
                         call_scm(&*self.cluster.scm, answer).await.unwrap();
                     }
                     // The test's datanodes have no blocks at all.
-                    DatanodeAction::CheckBlocks(check) => report.unreadable = check.live_ids().collect(),
+                    DatanodeAction::CheckBlocks(check) => {
+                        report.unreadable = check.live_ids().collect()
+                    }
                 }
                 self.held.insert(key, report);
             }
@@ -314,7 +334,8 @@ impl Fleet {
     /// Returns a closed container with a replica on each of its three members.
     pub(crate) async fn closed(&mut self, request: u64) -> (ContainerId, Vec<u128>) {
         let lease = self.cluster.grant(Replication::Three, request, &[]).await.unwrap();
-        let members: Vec<u128> = lease.pipeline.members.iter().map(|member| member.id.0.as_u128()).collect();
+        let members: Vec<u128> =
+            lease.pipeline.members.iter().map(|member| member.id.0.as_u128()).collect();
         for member in &members {
             self.held.insert((*member, lease.container.0), replica(lease.container));
         }
@@ -323,7 +344,12 @@ impl Fleet {
         (lease.container, members)
     }
 
-    pub(crate) async fn wish(&self, number: u128, wish: DatanodeWish, force: bool) -> Result<(), Failure> {
+    pub(crate) async fn wish(
+        &self,
+        number: u128,
+        wish: DatanodeWish,
+        force: bool,
+    ) -> Result<(), Failure> {
         let datanode = DatanodeId(Uuid::from_u128(number));
         call_scm(&*self.cluster.scm, SetDatanode { datanode, wish, force }).await
     }

@@ -78,7 +78,12 @@ fn follower(vote: &HardState) -> SimulatedDisk {
     let disk = SimulatedDisk::new(64 << 20);
     let mut opened = recover::<Nothing>(&config(Arc::new(disk.clone()))).unwrap();
     let entries: Vec<_> = (1..=60)
-        .map(|index| RaftEntry { index, term: 1, data: vec![7; 900].into(), ..RaftEntry::default() })
+        .map(|index| RaftEntry {
+            index,
+            term: 1,
+            data: vec![7; 900].into(),
+            ..RaftEntry::default()
+        })
         .collect();
     opened.log.append(&entries, vote).unwrap();
     opened.log.sync().unwrap();
@@ -88,11 +93,13 @@ fn follower(vote: &HardState) -> SimulatedDisk {
 /// Does with a snapshot what the threads do, one step after the other.
 fn take_in(disk: Arc<dyn DiskIo>, head: &[u8], pieces: &[Bytes], vote: &HardState) {
     let config = config(disk);
-    let Opened { replica: _replica, reserve, state, progress, log } = recover::<Nothing>(&config).unwrap();
+    let Opened { replica: _replica, reserve, state, progress, log } =
+        recover::<Nothing>(&config).unwrap();
     let mut store = LogStore::new("test", Box::new(log), vote.clone(), progress.conf_state);
     let head = SnapshotHead::decode(head).unwrap();
     let state_config = state_config::<Nothing>(&config, &reserve);
-    let mut receiver = SnapshotReceiver::begin(state_config, &ReceiverSlot::default(), head, 0).unwrap();
+    let mut receiver =
+        SnapshotReceiver::begin(state_config, &ReceiverSlot::default(), head, 0).unwrap();
     pieces.iter().for_each(|piece| receiver.push(piece).unwrap());
     let received = receiver.finish().unwrap();
     let (installed, mut progress) = received.install().unwrap();
@@ -131,7 +138,8 @@ fn crash_everywhere(vote: &HardState, as_noted: &HardState) {
     for operations in 1.. {
         let disk = follower(vote);
         disk.crash_after(operations, operations);
-        // A clone that has locked the disk dies with the machine. As a simulated node, it does not end the test.
+        // A clone that has locked the disk dies with the machine. As a simulated node, it does not
+        // end the test.
         let handle: Arc<dyn DiskIo> = Arc::new(disk.clone());
         let run = || take_in(handle, &head, &pieces, as_noted);
         let outcome = catch_unwind(AssertUnwindSafe(|| node::enter(Some(1), run)));
@@ -167,7 +175,9 @@ fn a_wiped_replica_does_not_begin_anew_under_its_old_id() {
     // After a crash in between there is neither of them, or the directory alone.
     for operations in 1.. {
         data.crash_after(operations, operations);
-        let made = catch_unwind(AssertUnwindSafe(|| node::enter(Some(1), || recover::<Nothing>(&on(&data)))));
+        let made = catch_unwind(AssertUnwindSafe(|| {
+            node::enter(Some(1), || recover::<Nothing>(&on(&data)))
+        }));
         if data.cancel_crash() {
             made.unwrap().unwrap();
             break;
@@ -180,7 +190,10 @@ fn a_wiped_replica_does_not_begin_anew_under_its_old_id() {
     let empty = SimulatedDisk::new(64 << 20);
     let Err(refused) = recover::<Nothing>(&on(&empty)) else { panic!("it began anew") };
     let text = refused.to_string();
-    assert!(matches!(refused, OpenError::Wiped { raft_id: 2, .. }) && text.contains("add-node"), "{text}");
+    assert!(
+        matches!(refused, OpenError::Wiped { raft_id: 2, .. }) && text.contains("add-node"),
+        "{text}"
+    );
     assert_eq!(empty.contents("identity"), None, "nothing was made");
     // Another id, or another incarnation, has not lived.
     let next = GroupConfig { raft_id: 4, incarnation: Uuid::from_u128(9), ..on(&empty) };

@@ -1,5 +1,5 @@
-//! Tests the log against a model. Whatever is cut, flipped or reopened, the log gives the same entries, or cuts only
-//! what was never promised, or is refused. It never gives other entries.
+//! Tests the log against a model. Whatever is cut, flipped or reopened, the log gives the same
+//! entries, or cuts only what was never promised, or is refused. It never gives other entries.
 
 use std::path::Path;
 
@@ -22,7 +22,8 @@ fn config(dir: &Path) -> LogConfig {
 }
 
 fn entry(index: u64, term: u64, size: usize) -> Entry {
-    let data: Vec<u8> = (0..size).map(|at| (index as usize * 31 + term as usize * 7 + at) as u8).collect();
+    let data: Vec<u8> =
+        (0..size).map(|at| (index as usize * 31 + term as usize * 7 + at) as u8).collect();
     Entry { index, term, data: data.into(), ..Entry::default() }
 }
 
@@ -126,7 +127,8 @@ fn a_conflict_replaces_the_tail_even_across_segments() {
     log.sync().unwrap();
     let expected: Vec<Entry> = old[..4].iter().cloned().chain(replaced).collect();
     assert_eq!(all(&log), expected);
-    // Nothing is recycled yet, because the headers of the next segments still count the void entries.
+    // Nothing is recycled yet, because the headers of the next segments still count the void
+    // entries.
     log.compact(4).unwrap();
     let kept = all(&log);
     drop(log);
@@ -184,7 +186,10 @@ fn damage_below_a_synced_record_is_refused() {
     std::fs::write(&path, &bytes).unwrap();
     let Err(error) = SegmentedLog::open(config(dir.path())) else { panic!("opened a damaged log") };
     let text = error.to_string();
-    assert!(text.contains("says that it was durable") && text.contains("restore the directory"), "{text}");
+    assert!(
+        text.contains("says that it was durable") && text.contains("restore the directory"),
+        "{text}"
+    );
 }
 
 #[test]
@@ -194,13 +199,17 @@ fn missing_or_foreign_segments_are_refused() {
     for _ in 0..20 {
         fill(&mut log, 5, 900);
     }
-    let paths: Vec<PathBuf> = log.segments.iter().map(|segment| dir.path().join(&segment.name)).collect();
+    let paths: Vec<PathBuf> =
+        log.segments.iter().map(|segment| dir.path().join(&segment.name)).collect();
     drop(log);
     for path in &paths[1..] {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
         std::fs::remove_file(copy.path().join(path.file_name().unwrap())).unwrap();
-        assert!(matches!(SegmentedLog::open(config(copy.path())), Err(LogError::Damaged { .. })), "{path:?}");
+        assert!(
+            matches!(SegmentedLog::open(config(copy.path())), Err(LogError::Damaged { .. })),
+            "{path:?}"
+        );
     }
     let mut foreign = config(dir.path());
     foreign.identity.raft_id = 2;
@@ -223,7 +232,8 @@ fn garbage_behind_a_cut_never_continues_the_log() {
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[torn as usize] ^= 1;
     std::fs::write(&path, &bytes).unwrap();
-    // The new record is as long as the torn one, so the next old record begins exactly where the log continues.
+    // The new record is as long as the torn one, so the next old record begins exactly where the
+    // log continues.
     let mut log = SegmentedLog::open(config(dir.path())).unwrap();
     assert_eq!(log.last_index(), 1);
     for index in 2..5 {
@@ -325,7 +335,8 @@ impl Modelled {
     }
 
     fn append(&mut self, from: u64, count: u64, size: usize, sync: bool) {
-        let entries: Vec<Entry> = (from..from + count).map(|index| entry(index, self.term, size)).collect();
+        let entries: Vec<Entry> =
+            (from..from + count).map(|index| entry(index, self.term, size)).collect();
         self.model.truncate(from as usize - 1);
         self.model.extend(entries.iter().cloned());
         let log = self.log.as_mut().unwrap();
@@ -345,7 +356,8 @@ impl Modelled {
                 self.append((last + 1).saturating_sub(back).max(self.commit + 1), 1, size, true);
             }
             Step::Commit { ahead } => {
-                self.commit = (self.commit + ahead).min(self.synced.len().min(self.model.len()) as u64);
+                self.commit =
+                    (self.commit + ahead).min(self.synced.len().min(self.model.len()) as u64);
                 self.append(last + 1, 0, 0, false);
             }
             Step::Compact { behind } => {
@@ -412,14 +424,16 @@ proptest! {
             std::fs::write(path, &bytes).unwrap();
         }
         if let Ok(log) = SegmentedLog::open(config(modelled.dir.path())) {
-            // The log holds a prefix of what there was, and at least what was known to be committed.
+            // The log holds a prefix of what there was, and at least what was known to be
+            // committed.
             prop_assert!(log.first_index() <= first || log.first_index() <= modelled.commit + 1);
             let kept = log.last_index() as usize;
             let found = all(&log);
             let is_prefix_of = |model: &[Entry]| {
                 kept <= model.len() && found[..] == model[log.first_index() as usize - 1..kept]
             };
-            // A cut may end before the last conflict was logged. Then the entries that it replaced are back.
+            // A cut may end before the last conflict was logged. Then the entries that it replaced
+            // are back.
             let prefix = is_prefix_of(&modelled.model);
             let older = found.iter().all(|entry| *entry == self::entry(entry.index, entry.term, entry.data.len()));
             prop_assert!(prefix || older, "entries that were never appended");

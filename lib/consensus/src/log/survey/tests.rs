@@ -1,4 +1,5 @@
-//! What damage to the log costs a replica with peers. Replicas without peers are in `tests/damaged_log.rs`.
+//! What damage to the log costs a replica with peers. Replicas without peers are in
+//! `tests/damaged_log.rs`.
 
 use std::sync::Arc;
 
@@ -33,15 +34,20 @@ fn killed() -> (SimulatedDisk, LogConfig, Vec<u64>) {
     }
     drop(log);
     let bytes = disk.contents("log.0000000000000001").unwrap();
-    let stands =
-        |index: u64| bytes.windows(100).position(|window| window == &entry(index).data[..]).unwrap() as u64;
+    let stands = |index: u64| {
+        bytes.windows(100).position(|window| window == &entry(index).data[..]).unwrap() as u64
+    };
     (disk, config, (1..=LAST).map(stands).collect())
 }
 
 fn survey_after(damage: &[(u64, u64)]) -> Survey {
     let (disk, config, places) = killed();
     for (index, length) in damage {
-        disk.damage("log.0000000000000001", places[*index as usize - 1], &vec![0xa5; *length as usize]);
+        disk.damage(
+            "log.0000000000000001",
+            places[*index as usize - 1],
+            &vec![0xa5; *length as usize],
+        );
     }
     Survey::read(&config, (CHECKPOINT, 3)).unwrap()
 }
@@ -85,7 +91,8 @@ fn a_cut_log_gives_no_index_of_a_lost_entry_again() {
 #[test]
 fn a_vote_that_may_be_lost_is_not_guessed() {
     let (disk, config, places) = killed();
-    // Damages each hard state from this entry on. The next entry's record begins 64 bytes later and stays readable.
+    // Damages each hard state from this entry on. The next entry's record begins 64 bytes later and
+    // stays readable.
     for place in &places[CHECKPOINT as usize - 1..] {
         disk.damage("log.0000000000000001", place + 104 + 40, &[0xa5]);
     }
@@ -100,7 +107,8 @@ fn the_new_log_keeps_vote_and_entries_whatever_step_a_crash_falls_on() {
         let (disk, config, places) = killed();
         disk.damage("log.0000000000000001", places[7], b"!");
         disk.crash_after(operations, operations);
-        let made = Survey::read(&config, (CHECKPOINT, 3)).and_then(|survey| survey.begin_anew(&config, None));
+        let made = Survey::read(&config, (CHECKPOINT, 3))
+            .and_then(|survey| survey.begin_anew(&config, None));
         let is_over = disk.cancel_crash();
         if is_over {
             assert_eq!(made.unwrap(), ["damaged.0000000000000001"]);
@@ -115,7 +123,11 @@ fn the_new_log_keeps_vote_and_entries_whatever_step_a_crash_falls_on() {
             }
         };
         let kept = log.entries(CHECKPOINT + 1, LAST + 1, u64::MAX).unwrap();
-        assert_eq!(kept, (CHECKPOINT + 1..=LAST).map(entry).collect::<Vec<_>>(), "after {operations}");
+        assert_eq!(
+            kept,
+            (CHECKPOINT + 1..=LAST).map(entry).collect::<Vec<_>>(),
+            "after {operations}"
+        );
         assert_eq!((log.hard_state().term, log.hard_state().vote), (3, 3));
         if is_over {
             return;

@@ -74,11 +74,19 @@ fn streamed(mut source: SnapshotSource) -> (Bytes, Vec<Bytes>) {
     (source.head().encode(), pieces)
 }
 
-fn begin(config: StateConfig, slot: &ReceiverSlot, head: &[u8]) -> Result<SnapshotReceiver, SnapshotError> {
+fn begin(
+    config: StateConfig,
+    slot: &ReceiverSlot,
+    head: &[u8],
+) -> Result<SnapshotReceiver, SnapshotError> {
     SnapshotReceiver::begin(config, slot, SnapshotHead::decode(head)?, 0)
 }
 
-fn receive(config: StateConfig, head: &[u8], pieces: &[Bytes]) -> Result<ReceivedSnapshot, SnapshotError> {
+fn receive(
+    config: StateConfig,
+    head: &[u8],
+    pieces: &[Bytes],
+) -> Result<ReceivedSnapshot, SnapshotError> {
     let mut receiver = begin(config, &ReceiverSlot::default(), head)?;
     for piece in pieces {
         receiver.push(piece)?;
@@ -113,8 +121,13 @@ fn many_rows_arrive_although_writes_go_on() {
     let received = receive(config(&to, 2), &head, &pieces).unwrap();
     assert_eq!(received.progress().applied_index, 70);
     let (state, progress) = received.install().unwrap();
-    assert_eq!((progress.applied_index, progress.applied_term, progress.state_hash), (70, 2, expected));
-    assert!(progress.installed && progress.conf_state.voters == [1, 2, 3] && progress.former == [9]);
+    assert_eq!(
+        (progress.applied_index, progress.applied_term, progress.state_hash),
+        (70, 2, expected)
+    );
+    assert!(
+        progress.installed && progress.conf_state.voters == [1, 2, 3] && progress.former == [9]
+    );
     assert_eq!(count(&state), 100_000);
     drop(old);
     assert!(
@@ -172,7 +185,10 @@ fn a_bad_database_does_not_spread() {
     let state = filled(&disk, 1, 7, 6);
     put(&state, 8, 1, 0..0);
     let mut source = source(&state);
-    assert!(matches!(source.next_piece(), Err(SnapshotError::Unsound)), "all rows fit into one piece");
+    assert!(
+        matches!(source.next_piece(), Err(SnapshotError::Unsound)),
+        "all rows fit into one piece"
+    );
 }
 
 #[test]
@@ -185,21 +201,26 @@ fn an_install_that_crashes_anywhere_leaves_the_old_or_the_new() {
         let old = filled(&to, 2, 3, 2);
         old.database().close();
         to.sync_names().unwrap();
-        // A handle that has locked the disk dies with the machine, so nothing reaches the disk after the crash.
+        // A handle that has locked the disk dies with the machine, so nothing reaches the disk
+        // after the crash.
         let handle = to.clone();
         assert!(handle.lock().unwrap());
         let taken = config_on(Arc::new(handle), 2);
         to.crash_after(operations, operations);
         // As a simulated node, its end at a failed sync does not end the test.
         let run = || receive(taken, &head, &pieces).and_then(ReceivedSnapshot::install).map(drop);
-        let installed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| node::enter(Some(1), run)));
+        let installed =
+            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| node::enter(Some(1), run)));
         if to.cancel_crash() {
             installed.unwrap().unwrap();
             break;
         }
         let (state, progress) = StateFile::open(&config(&to, 2)).unwrap();
         let is_new = progress.applied_index == 7;
-        assert_eq!((progress.applied_index, progress.installed), if is_new { (7, true) } else { (3, false) });
+        assert_eq!(
+            (progress.applied_index, progress.installed),
+            if is_new { (7, true) } else { (3, false) }
+        );
         assert_eq!(count(&state), if is_new { 40 } else { 2 }, "after {operations}");
         assert!(to.contents(STATE_NEW).is_none());
         seen[usize::from(is_new)] += 1;
@@ -218,12 +239,11 @@ fn a_full_disk_refuses_the_rows_and_keeps_its_reserve() {
     let decoded = SnapshotHead::decode(&head).unwrap();
     for free_min in [available + 1, available - (2 << 20)] {
         let slot = ReceiverSlot::default();
-        let outcome = SnapshotReceiver::begin(config(&to, 2), &slot, decoded.clone(), free_min).and_then(
-            |mut receiver| {
+        let outcome = SnapshotReceiver::begin(config(&to, 2), &slot, decoded.clone(), free_min)
+            .and_then(|mut receiver| {
                 pieces.iter().try_for_each(|piece| receiver.push(piece))?;
                 receiver.finish()
-            },
-        );
+            });
         let Err(refused) = outcome else { panic!("it took {available} bytes") };
         assert!(matches!(refused, SnapshotError::File(OpenError::Full { .. })), "{refused}");
         assert!(to.contents(STATE_NEW).is_none() && to.room().unwrap().available == available);

@@ -1,7 +1,8 @@
-//! Bytes that must decode for ever: one sample of each command and row, as the first version wrote it.
+//! Bytes that must decode for ever: one sample of each command and row, as the first version wrote
+//! it.
 //!
-//! Samples never change. If a new version appends to a command or row, a new sample is added beside the old one: in
-//! `samples_v2.txt` for the second version, in `samples_v3.txt` for the third.
+//! Samples never change. If a new version appends to a command or row, a new sample is added beside
+//! the old one: in `samples_v2.txt` for the second version, in `samples_v3.txt` for the third.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -11,9 +12,9 @@ use wire::message_pack;
 use wire::scm::ContainerState;
 
 use super::{
-    add_token_key, begin_copy, close, datanode, decommission, degrade, delete, delete_replicas, end_copy,
-    forget_datanode, forget_replicas, give_back, grant, invalidate, life, make_up_for_loss, pass, raise,
-    register, retire, seal, set_datanode,
+    add_token_key, begin_copy, close, datanode, decommission, degrade, delete, delete_replicas,
+    end_copy, forget_datanode, forget_replicas, give_back, grant, invalidate, life,
+    make_up_for_loss, pass, raise, register, retire, seal, set_datanode,
 };
 use crate::command::{Command, KeepReplica, ReinstateReplica};
 use crate::schema::{
@@ -41,7 +42,11 @@ fn check<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(name: &s
         return;
     }
     let is_changed = SAMPLES_V2.lines().any(|line| line.split(' ').next() == Some(name));
-    assert_eq!(message_pack::decode::<T>(&sample(SAMPLES_V1, name)).unwrap(), *row, "{name} decodes");
+    assert_eq!(
+        message_pack::decode::<T>(&sample(SAMPLES_V1, name)).unwrap(),
+        *row,
+        "{name} decodes"
+    );
     if !is_changed {
         assert_eq!(bytes, sample(SAMPLES_V1, name), "{name} is encoded as before");
     }
@@ -55,7 +60,11 @@ fn check_v2<T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(name:
         return;
     }
     let is_changed = SAMPLES_V3.lines().any(|line| line.split(' ').next() == Some(name));
-    assert_eq!(message_pack::decode::<T>(&sample(SAMPLES_V2, name)).unwrap(), *row, "{name} decodes");
+    assert_eq!(
+        message_pack::decode::<T>(&sample(SAMPLES_V2, name)).unwrap(),
+        *row,
+        "{name} decodes"
+    );
     if !is_changed {
         assert_eq!(bytes, sample(SAMPLES_V2, name), "{name} is encoded as before");
     }
@@ -70,7 +79,11 @@ fn commands_of_the_third_version_decode() {
         ("keep_replica", Command::KeepReplica(KeepReplica { container, replica })),
         (
             "reinstate_replica",
-            Command::ReinstateReplica(ReinstateReplica { container, replica, stored: Generation(1) }),
+            Command::ReinstateReplica(ReinstateReplica {
+                container,
+                replica,
+                stored: Generation(1),
+            }),
         ),
         ("set_clock_back", Command::SetClockBack(5)),
     ];
@@ -102,7 +115,10 @@ fn commands_of_the_second_version_decode() {
         ("delete_replicas", delete_replicas(4, &[(3, 1)])),
         ("forget_replicas", forget_replicas(4, &[(3, 1)])),
         ("raise_containers", raise(&[4, 300], 1_700_000_000_000)),
-        ("set_datanode", set_datanode(3, OperationalState::EnteringMaintenance, Some(1_700_000_000_000))),
+        (
+            "set_datanode",
+            set_datanode(3, OperationalState::EnteringMaintenance, Some(1_700_000_000_000)),
+        ),
         ("forget_datanode", forget_datanode(3, &[4], true)),
     ];
     for (name, command) in commands {
@@ -206,7 +222,10 @@ fn rows_of_the_first_version_decode() {
         "pipeline",
         &PipelineRow { replication: Replication::Three, members: vec![datanode(1), datanode(2)] },
     );
-    check("lease", &LeaseRow { container: ContainerId(4), first: LocalId(1), count: 65_536, request: 9 });
+    check(
+        "lease",
+        &LeaseRow { container: ContainerId(4), first: LocalId(1), count: 65_536, request: 9 },
+    );
     check("request", &LeaseId(3));
     check("deletion", &DeletionRow { blocks: vec![LocalId(1), LocalId(300)] });
     check("deletion_batch", &DeletionBatchRow { batch: 12, fingerprint: u64::MAX, parts_done: 2 });

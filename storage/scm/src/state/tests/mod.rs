@@ -25,7 +25,8 @@ impl Core {
         Self { store: MemoryStore::new(TABLES) }
     }
 
-    /// Applies a command twice, encoded and decoded as by the log. The second time must change nothing.
+    /// Applies a command twice, encoded and decoded as by the log. The second time must change
+    /// nothing.
     fn apply_twice(&mut self, command: &Command) -> Reply {
         let reply = self.apply(command);
         let state_hash = self.store.state_hash();
@@ -50,7 +51,8 @@ impl Core {
         let view = self.store.view();
         view.scan(schema::DELETION, &[], None, &mut |row_key, value| {
             let (container, transaction) = schema::parse_deletion_key(row_key).unwrap();
-            let row: schema::DeletionRow = schema::decode(schema::DELETION, row_key, value).unwrap();
+            let row: schema::DeletionRow =
+                schema::decode(schema::DELETION, row_key, value).unwrap();
             let blocks = row.blocks.into_iter().map(|block| block.0).collect();
             found.insert((container.0, transaction), blocks);
             std::ops::ControlFlow::Continue(())
@@ -90,7 +92,10 @@ fn grant(request: u64, container: Option<u64>, members: &[u64], now_ms: u64) -> 
 }
 
 fn close(container: u64, now_ms: u64) -> Command {
-    Command::CloseContainers(command::CloseContainers { containers: vec![ContainerId(container)], now_ms })
+    Command::CloseContainers(command::CloseContainers {
+        containers: vec![ContainerId(container)],
+        now_ms,
+    })
 }
 
 fn seal(container: u64, members: &[u64]) -> Command {
@@ -105,7 +110,8 @@ fn delete(batch: u64, part: u32, container: u64, blocks: &[u64]) -> Command {
 }
 
 fn pass(container: u64, done: &[(u64, u64)]) -> Command {
-    let done = done.iter().map(|(number, through)| (datanode(*number), Generation(1), *through)).collect();
+    let done =
+        done.iter().map(|(number, through)| (datanode(*number), Generation(1), *through)).collect();
     Command::PassDeletions(command::PassDeletions { container: ContainerId(container), done })
 }
 
@@ -171,7 +177,11 @@ fn raise(containers: &[u64], now_ms: u64) -> Command {
     Command::RaiseContainers(command::RaiseContainers { containers, now_ms })
 }
 
-fn set_datanode(number: u64, operational: schema::OperationalState, until_ms: Option<u64>) -> Command {
+fn set_datanode(
+    number: u64,
+    operational: schema::OperationalState,
+    until_ms: Option<u64>,
+) -> Command {
     let (datanode, maintenance_until_ms) = (datanode(number), until_ms);
     let others_in_service = None;
     Command::SetDatanode(command::SetDatanode {
@@ -194,10 +204,15 @@ fn decommission(number: u64, others: u64) -> Command {
 
 fn forget_datanode(number: u64, containers: &[u64], is_last: bool) -> Command {
     let containers = containers.iter().map(|id| ContainerId(*id)).collect();
-    Command::ForgetDatanode(command::ForgetDatanode { datanode: datanode(number), containers, is_last })
+    Command::ForgetDatanode(command::ForgetDatanode {
+        datanode: datanode(number),
+        containers,
+        is_last,
+    })
 }
 
-/// Makes up for a loss. `known` are containers of one replica that OM knows, each with its datanodes.
+/// Makes up for a loss. `known` are containers of one replica that OM knows, each with its
+/// datanodes.
 fn make_up_for_loss(known: &[(u64, &[u64])], last_number: u64, now_ms: u64) -> Command {
     let known = known.iter().map(|(container, members)| command::KnownContainer {
         container: ContainerId(*container),
@@ -205,7 +220,11 @@ fn make_up_for_loss(known: &[(u64, &[u64])], last_number: u64, now_ms: u64) -> C
         replication: Replication::One,
         members: members.iter().map(|number| datanode(*number)).collect(),
     });
-    Command::MakeUpForLoss(command::MakeUpForLoss { containers: known.collect(), last_number, now_ms })
+    Command::MakeUpForLoss(command::MakeUpForLoss {
+        containers: known.collect(),
+        last_number,
+        now_ms,
+    })
 }
 
 /// The lost end of the log had containers 2 and up, and leases of container 1.

@@ -1,4 +1,5 @@
-//! For any order of commands, repeats and false reports, no id is granted twice and numbers never go back.
+//! For any order of commands, repeats and false reports, no id is granted twice and numbers never
+//! go back.
 
 use std::collections::{BTreeMap, BTreeSet};
 

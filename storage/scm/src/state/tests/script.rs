@@ -1,4 +1,5 @@
-//! Scenarios in `testscripts/`, one command per line. The trace shows replies and the rows that matter.
+//! Scenarios in `testscripts/`, one command per line. The trace shows replies and the rows that
+//! matter.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -8,8 +9,9 @@ use goldenscript::{Command as Line, Context, Runner};
 use wire::ids::ContainerId;
 
 use super::{
-    Core, Reply, add_token_key, begin_copy, close, decommission, degrade, delete, delete_replicas, end_copy,
-    forget_datanode, forget_replicas, give_back, grant, invalidate, pass, raise, register, retire, seal,
+    Core, Reply, add_token_key, begin_copy, close, decommission, degrade, delete, delete_replicas,
+    end_copy, forget_datanode, forget_replicas, give_back, grant, invalidate, pass, raise,
+    register, retire, seal,
 };
 use crate::schema::{LEASE, ReplicaState};
 use crate::state::{live_keys, locate};
@@ -38,7 +40,8 @@ impl Words {
         self.list(key).first().copied()
     }
 
-    /// Parses `3g1-4g2`: the replica of generation 1 on node 3, and the one of generation 2 on node 4.
+    /// Parses `3g1-4g2`: the replica of generation 1 on node 3, and the one of generation 2 on
+    /// node 4.
     fn lives(&self, key: &str) -> Vec<(u64, u64)> {
         let mut args = self.0.consume_args();
         let text = args.take_key(key).unwrap_or_default();
@@ -66,14 +69,24 @@ impl Runner for ScriptRunner {
             "register" => core.apply(&register(words.need("node"))),
             "grant" => {
                 let members = words.list("members");
-                core.apply_twice(&grant(words.need("request"), words.number("container"), &members, now_ms))
+                core.apply_twice(&grant(
+                    words.need("request"),
+                    words.number("container"),
+                    &members,
+                    now_ms,
+                ))
             }
             "return" => core.apply_twice(&give_back(&words.list("leases"))),
             "close" => core.apply_twice(&close(words.need("container"), now_ms)),
             "seal" => core.apply_twice(&seal(words.need("container"), &words.list("members"))),
             "delete" => {
                 let part = words.number("part").unwrap_or(0) as u32;
-                core.apply(&delete(words.need("batch"), part, words.need("container"), &words.list("blocks")))
+                core.apply(&delete(
+                    words.need("batch"),
+                    part,
+                    words.need("container"),
+                    &words.list("blocks"),
+                ))
             }
             "pass" => {
                 let through = words.list("through");
@@ -83,29 +96,44 @@ impl Runner for ScriptRunner {
             "degrade" => {
                 let generation = words.number("generation").unwrap_or(1);
                 let acknowledged = words.list("acknowledged");
-                core.apply_twice(&degrade(words.need("container"), generation, &acknowledged, now_ms))
+                core.apply_twice(&degrade(
+                    words.need("container"),
+                    generation,
+                    &acknowledged,
+                    now_ms,
+                ))
             }
             "retire" => core.apply_twice(&retire(words.need("container"))),
             "raise" => core.apply_twice(&raise(&[words.need("container")], now_ms)),
-            "invalidate" => {
-                core.apply_twice(&invalidate(words.need("container"), &words.lives("replicas"), now_ms))
-            }
+            "invalidate" => core.apply_twice(&invalidate(
+                words.need("container"),
+                &words.lives("replicas"),
+                now_ms,
+            )),
             "begin-copy" => {
                 let source = words.lives("source")[0];
                 core.apply(&begin_copy(words.need("container"), source, words.need("target")))
             }
             "end-copy" => {
                 let done = words.number("done").unwrap_or(0);
-                core.apply_twice(&end_copy(words.need("container"), words.lives("replica")[0], done))
+                core.apply_twice(&end_copy(
+                    words.need("container"),
+                    words.lives("replica")[0],
+                    done,
+                ))
             }
-            "drop" => core.apply_twice(&delete_replicas(words.need("container"), &words.lives("replicas"))),
-            "dropped" => {
-                core.apply_twice(&forget_replicas(words.need("container"), &words.lives("replicas")))
+            "drop" => core
+                .apply_twice(&delete_replicas(words.need("container"), &words.lives("replicas"))),
+            "dropped" => core
+                .apply_twice(&forget_replicas(words.need("container"), &words.lives("replicas"))),
+            "forget-datanode" => core.apply_twice(&forget_datanode(
+                words.need("node"),
+                &words.list("containers"),
+                true,
+            )),
+            "decommission" => {
+                core.apply_twice(&decommission(words.need("node"), words.need("others")))
             }
-            "forget-datanode" => {
-                core.apply_twice(&forget_datanode(words.need("node"), &words.list("containers"), true))
-            }
-            "decommission" => core.apply_twice(&decommission(words.need("node"), words.need("others"))),
             "add-key" => core.apply_twice(&add_token_key(words.need("after") as u32, now_ms)),
             "show-container" => return Ok(show_container(core, words.need("container"))),
             "show-leases" => return Ok(show_leases(core)),
@@ -142,7 +170,12 @@ fn show_container(core: &Core, id: u64) -> String {
     let row = core.container(id);
     let mut text = format!(
         "{:?} next id {} deletions {} passed {} created {} closing {}\n",
-        row.state, row.next_local, row.last_deletion, row.purged_deletion, row.created_ms, row.closing_ms
+        row.state,
+        row.next_local,
+        row.last_deletion,
+        row.purged_deletion,
+        row.created_ms,
+        row.closing_ms
     );
     for replica in &row.replicas {
         let (node, generation) = (replica.datanode.0.as_u128(), replica.generation);
@@ -155,8 +188,9 @@ fn show_container(core: &Core, id: u64) -> String {
             (state, None) => writeln!(text, " {}", format!("{state:?}").to_uppercase()),
         };
     }
-    let readable =
-        locate(&core.store.view(), ContainerId(id)).unwrap().map(|location| location.replicas.len());
+    let readable = locate(&core.store.view(), ContainerId(id))
+        .unwrap()
+        .map(|location| location.replicas.len());
     let _ = match readable {
         Some(nodes) => writeln!(text, "  readable at {nodes} nodes"),
         None => writeln!(text, "  gone"),
@@ -169,9 +203,14 @@ fn show_leases(core: &Core) -> String {
     core.store
         .view()
         .scan(LEASE, &[], None, &mut |row_key, value| {
-            let row: crate::schema::LeaseRow = crate::schema::decode(LEASE, row_key, value).unwrap();
+            let row: crate::schema::LeaseRow =
+                crate::schema::decode(LEASE, row_key, value).unwrap();
             let id = crate::schema::parse_number(LEASE, row_key).unwrap();
-            let _ = writeln!(text, "lease {id} of container {} for request {}", row.container, row.request);
+            let _ = writeln!(
+                text,
+                "lease {id} of container {} for request {}",
+                row.container, row.request
+            );
             std::ops::ControlFlow::Continue(())
         })
         .unwrap();

@@ -11,9 +11,9 @@ use wire::block::BlockEntry;
 use wire::ids::{SessionId, VersionOrder};
 use wire::version_id::VersionIdKey;
 
-use crate::command::Command;
-use crate::schema::{self, KeyRow, TABLES, decode};
 use crate::state::Reply;
+use crate::state::command::Command;
+use crate::state::schema::{self, KeyRow, TABLES, decode};
 
 /// Returns the names of all tables, in their order.
 pub fn tables() -> Vec<&'static str> {

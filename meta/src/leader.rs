@@ -3,7 +3,7 @@
 //! A term begins with an empty `LeaderMemory` and new workers. When it ends, the workers are
 //! aborted. They may stop between any two steps, because every step is either a logged command,
 //! which apply completes, or a call to SCM that gets the same answer when it is repeated (see
-//! `worker`). A command that a leader proposed in its term is in the log before all entries of
+//! `workers`). A command that a leader proposed in its term is in the log before all entries of
 //! later terms, or not at all.
 //!
 //! Not here: who leads, and when a term begins and ends (consensus).
@@ -219,7 +219,7 @@ mod tests {
         let (om, leadership) = open(&dir, scm.clone()).await;
         leadership.send_replace(Leadership { term: 2, is_leading: true, leader: Some(1) });
         let deposed = om.memory_of(2);
-        let others = crate::worker::Workers::new();
+        let others = crate::workers::Workers::new();
         others.start(&om, &deposed);
         leadership.send_replace(Leadership { term: 3, is_leading: true, leader: Some(1) });
         let session = call(&om, OpenSession { nonce: [1; 16], gateway: None }).await.unwrap();

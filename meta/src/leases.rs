@@ -26,9 +26,9 @@ use wire::scm::{LocateContainers, WantedBlockList};
 use wire::status::{Failure, Status};
 
 use crate::locations::LocationCache;
-use crate::schema::LeaseRow;
 use crate::state::Lent;
-use crate::worker::{Ages, LifecycleMemory, Place};
+use crate::state::schema::LeaseRow;
+use crate::workers::{Ages, LifecycleMemory, Place};
 
 /// How long a location from SCM is trusted. Replicas move when nodes fail. A reader that finds none
 /// of them has the location looked up again.

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  server.rs       the service: proposals, views         leader.rs     starts and stops the workers
-//!  prepare.rs      checks before a command is logged     worker/*.rs   background work
+//!  prepare.rs      checks before a command is logged     workers/*.rs   background work
 //!  command.rs      commands in the log (a format)        state/*.rs    apply, one file per subject
 //!  schema.rs       tables, row keys, rows (a format)     leases.rs     the leader's memory
 //!  answer.rs       calls about buckets and keys          locations.rs  where containers are
@@ -28,31 +28,24 @@
 //! Not here: the S3 protocol (gateway), the bytes of keys (datanodes), permissions (gateways decide
 //! them; OM refuses decisions that are based on outdated configuration).
 
-mod answer;
-mod clock_report;
-mod command;
+mod calls;
 mod config;
-mod credentials;
-mod encryption_keys;
 mod error;
 pub mod inspect;
 mod leader;
 mod leases;
-mod lending;
 mod locations;
 mod lock_clock;
 mod metrics;
-mod operators;
 mod prepare;
 mod salvage;
-mod schema;
 mod seal;
 mod server;
 mod state;
-mod worker;
+mod workers;
 
 pub use config::OmConfig;
 pub use error::OmError;
 pub use salvage::StoppedOm;
 pub use server::{Om, OmStatus, restore};
-pub use worker::WorkerStatus;
+pub use workers::WorkerStatus;

@@ -36,7 +36,7 @@ use platform::{task, watch};
 use tokio::task::JoinHandle;
 use wire::clock::{self, UnixMs};
 
-use crate::command::{Floors, Stamp};
+use crate::state::command::{Floors, Stamp};
 
 /// How far the wall clock may run ahead, in milliseconds. Leap seconds and corrections by a time
 /// service stay below.

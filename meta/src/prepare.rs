@@ -19,8 +19,8 @@ use wire::om::{
     DELETE_KEYS_PER_COMMAND, EncryptionKeyChange, LAYOUT_PAGE_ENTRIES_MAX, OmRequest, Rejection,
 };
 
-use crate::schema::{LEASE, LeaseRow};
 use crate::state::RowsExt;
+use crate::state::schema::{LEASE, LeaseRow};
 
 /// Maximum length of user ids, access keys, secrets and locations, in bytes.
 const NAME_BYTES_MAX: usize = 1024;

@@ -15,11 +15,11 @@ use wire::clock;
 use wire::ids::{ContainerId, LeaseId};
 use wire::scm::Lease;
 
-use crate::command::{AddLease, Command, EndLeases, Stamp};
 use crate::config::OmConfig;
 use crate::prepare;
-use crate::schema::BLOCK;
 use crate::server::group_config;
+use crate::state::command::{AddLease, Command, EndLeases, Stamp};
+use crate::state::schema::BLOCK;
 use crate::state::{OmState, RowsExt};
 
 /// An OM that no process has open.

@@ -16,7 +16,7 @@ use sha2::Sha256;
 use wire::om::DataKey;
 use zeroize::Zeroizing;
 
-use crate::schema::{AccessKeyRow, EncryptionKeyVersion};
+use crate::state::schema::{AccessKeyRow, EncryptionKeyVersion};
 
 /// Names the use of the derived key, so that no other use of the cluster key shares it.
 const PURPOSE: &[u8] = b"ferrozone om seal of access keys 1";

@@ -11,7 +11,7 @@
 //! A read of a few rows runs where it is called, because it takes little time. Listings and other
 //! reads of many rows run on a blocking thread, so that they do not delay other tasks.
 //!
-//! Not here: decisions (see `state`), background work (see `worker`).
+//! Not here: decisions (see `state`), background work (see `workers`).
 
 use std::io::Read;
 use std::sync::Arc;
@@ -33,19 +33,19 @@ use wire::limits::{BLOCK_TOKEN_LIFE_MS, CLOCK_SKEW_MS};
 use wire::om::{OmReply, OmRequest};
 use wire::status::{Failure, Status};
 
-use crate::command::Command;
+use crate::calls::operator::{self, COUNTED_MAX};
 use crate::config::{DELETE_GRACE_DEFAULT_MS, OmConfig};
 use crate::error::{self, OmError};
 use crate::leader;
 use crate::leases::LeaderMemory;
 use crate::lock_clock::{self, LockClock};
 use crate::metrics::Metrics;
-use crate::operators::{self, COUNTED_MAX};
 use crate::prepare;
-use crate::schema::WORK;
 use crate::seal::Sealer;
+use crate::state::command::Command;
+use crate::state::schema::WORK;
 use crate::state::{OmState, Reply, Stop, bucket, deletion};
-use crate::worker::{WorkerStatus, Workers};
+use crate::workers::{WorkerStatus, Workers};
 
 /// The longest time for which a read token can open a block after the block was freed. Three clocks
 /// are involved: those of the leader that signed the token, of the datanode that checks it, and of
@@ -198,7 +198,7 @@ impl Om {
             lease_ids_left: leases.iter().map(|(_, row)| row.left()).sum(),
             deletion_backlog_blocks,
             deletion_oldest_ms,
-            queued_work: operators::count(&view, WORK).map_err(fault)? as usize,
+            queued_work: operator::count(&view, WORK).map_err(fault)? as usize,
             awaited: memory.awaited(),
             workers: self.workers.status(),
         })

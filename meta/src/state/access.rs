@@ -11,8 +11,8 @@ use std::ops::ControlFlow;
 use consensus::{Rows, StoreError};
 use wire::om::{KeyOrigin, Rejection, UserInfo, UserName};
 
-use crate::command::PutUser;
-use crate::schema::{
+use crate::state::command::PutUser;
+use crate::state::schema::{
     ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, META, META_ACCESS_VERSION, UserRow,
     access_row_key, decode,
 };

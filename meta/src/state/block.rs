@@ -19,7 +19,7 @@ use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, WriteId};
 use wire::names::KeyName;
 
-use crate::schema::{
+use crate::state::schema::{
     BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, DELETED, DeletedRow, block_ref_row_key,
     encode, ordinal_row_key,
 };

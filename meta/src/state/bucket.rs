@@ -28,7 +28,7 @@ use wire::om::{
 use wire::operator::{Quota, SetDefaultReplication};
 use wire::version_id::VersionIdKey;
 
-use crate::schema::{
+use crate::state::schema::{
     BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_VERSION_ID_KEY,
     OWNER, UPLOAD, VERSION, Work, bucket_of_row_key, bucket_row_key, corrupt, owner_row_key,
 };

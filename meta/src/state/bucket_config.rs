@@ -17,7 +17,7 @@ use wire::ids::BucketId;
 use wire::limits::BUCKET_DOCUMENTS_MAX;
 use wire::om::{BucketSettings, ConfigKind, DeleteBucketConfig, PutBucketConfig, Rejection};
 
-use crate::schema::{BUCKET_CONFIG, BucketRow, DocumentRow, document_row_key};
+use crate::state::schema::{BUCKET_CONFIG, BucketRow, DocumentRow, document_row_key};
 use crate::state::{Reply, RowsExt, Stop, Txn, bucket};
 
 /// Answers `GetBucketConfig`.

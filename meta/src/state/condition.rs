@@ -3,7 +3,7 @@
 
 use wire::om::{Judged, Rejection, WriteCondition};
 
-use crate::schema::KeyRow;
+use crate::state::schema::KeyRow;
 
 /// Checks in apply whether a write may replace or delete the object.
 pub(crate) fn check(condition: &WriteCondition, current: Option<&KeyRow>) -> Result<(), Rejection> {

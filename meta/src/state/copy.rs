@@ -10,7 +10,7 @@
 use wire::limits::COPY_SHARED_BLOCKS_MAX;
 use wire::om::{CopyKey, CopyOptions, KeyCommitted, KeyHead, KeySettings, Rejection};
 
-use crate::schema::{KeyRest, KeyRow, KeyState};
+use crate::state::schema::{KeyRest, KeyRow, KeyState};
 use crate::state::version::{self, Cause};
 use crate::state::{Reply, Stop, Txn, block, bucket, layout, lock};
 

@@ -18,7 +18,7 @@
 //! Invariant: apply does not depend on what only this replica cannot read. The command says what is
 //! damaged.
 //!
-//! Not here: how damage is found (see `worker::inspection`).
+//! Not here: how damage is found (see `workers::inspection`).
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -29,8 +29,8 @@ use wire::ids::{BlockId, BucketId, VersionOrder, WriteId};
 use wire::names::{BucketName, KeyName};
 use wire::om::{DeletedVersion, Rejection, VersionName, WriteCondition};
 
-use crate::command::{DamagedVersions, DropDamagedKey};
-use crate::schema::{
+use crate::state::command::{DamagedVersions, DropDamagedKey};
+use crate::state::schema::{
     BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, Data, KEY, KeyRow, LAYOUT, NULL_VERSION,
     SHARED_WRITE, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VersionRow, WORK, Work, WorkRow,
     corrupt, decode, key_row_key, upload_row_key, version_order_of, versions_prefix,

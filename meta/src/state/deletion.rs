@@ -24,8 +24,8 @@ use serde_bytes::ByteBuf;
 use wire::block::BlockEntry;
 use wire::ids::{BlockId, WriteId};
 
-use crate::command::{BeginHandover, FinishHandover};
-use crate::schema::{
+use crate::state::command::{BeginHandover, FinishHandover};
+use crate::state::schema::{
     BLOCK, BlockRow, BlockState, DELETED, Data, DeletedRow, HandoverRow, META, META_HANDOVER,
     META_HANDOVER_BATCH, Work, decode,
 };

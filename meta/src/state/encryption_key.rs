@@ -8,8 +8,8 @@
 use consensus::StoreError;
 use wire::om::{EncryptionKeyChange, Rejection};
 
-use crate::command::SetEncryptionKey;
-use crate::schema::{
+use crate::state::command::SetEncryptionKey;
+use crate::state::schema::{
     ACCESS, ACCESS_ENCRYPTION_KEY, EncryptionKeyRow, EncryptionKeyVersion, access_row_key,
 };
 use crate::state::{Reply, RowsExt, Stop, Txn, end_of};
@@ -81,7 +81,7 @@ mod tests {
     use wire::segments::stored_bytes;
 
     use super::*;
-    use crate::command::TakeLoan;
+    use crate::state::command::TakeLoan;
     use crate::state::tests::{
         Core, block_id, bucket_ref, commit_key, commit_part, entry_of, user,
     };

@@ -17,8 +17,8 @@ use wire::om::{
 };
 use wire::segments::stored_bytes;
 
-use crate::schema::{KeyRest, KeyRow, KeyState};
 use crate::state::loan::Loans;
+use crate::state::schema::{KeyRest, KeyRow, KeyState};
 use crate::state::version::{self, Cause};
 use crate::state::{Reply, Stop, Txn, block, bucket, layout, lock, session};
 

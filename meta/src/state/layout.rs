@@ -15,7 +15,7 @@ use wire::limits::{LAYOUT_ROW_BYTES, ROW_BLOCKS_MAX};
 use wire::message_pack;
 use wire::om::Rejection;
 
-use crate::schema::{Data, LAYOUT, decode, layout_row_key};
+use crate::state::schema::{Data, LAYOUT, decode, layout_row_key};
 use crate::state::{Stop, Txn};
 
 /// Maximum number of `layout` rows that one command writes. An object of 5 TiB in blocks of 64 MiB

@@ -7,7 +7,7 @@
 //! good, so that ids of a late grant are never lent and SCM may delete the replicas. Reports of
 //! datanodes play no part in this decision.
 //!
-//! Not here: talking to SCM (see `leases` and `worker`).
+//! Not here: talking to SCM (see `leases` and `workers`).
 
 use std::ops::ControlFlow;
 
@@ -15,7 +15,7 @@ use consensus::{Rows, StoreError};
 use wire::ids::{ContainerId, LeaseId};
 use wire::scm::Lease;
 
-use crate::schema::{BLOCK, LEASE, LOAN, LeaseRow, RETIRED, RetiredRow, decode};
+use crate::state::schema::{BLOCK, LEASE, LOAN, LeaseRow, RETIRED, RetiredRow, decode};
 use crate::state::{Reply, RowsExt, Txn, end_of};
 
 /// Adds a lease that SCM granted. A repeated command changes nothing.

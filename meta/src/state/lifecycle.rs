@@ -25,12 +25,12 @@ use wire::names::KeyName;
 use wire::om::{DeleteMarker, Judged, KeySettings, StorageClass, VersionName, WriteCondition};
 use wire::operator::PauseLifecycle;
 
-use crate::command::{MoveVersions, NoteLifecycle, VersionMove};
-use crate::schema::{
+use crate::state::command::{MoveVersions, NoteLifecycle, VersionMove};
+use crate::state::listing::unescaped;
+use crate::state::schema::{
     KEY, KeyRow, META, META_LIFECYCLE, META_LIFECYCLE_PAUSED, SearchPlace, UPLOAD, UPLOAD_ORDER,
     UploadRow, VERSION, VersionRow, VersionsAbove, corrupt, escape, upload_row_key,
 };
-use crate::state::listing::unescaped;
 use crate::state::version::{self, Place};
 use crate::state::{Bucket, Reply, RowsExt, Stop, Txn, after, bucket, condition, end_of};
 

@@ -17,7 +17,7 @@ use wire::ids::{BucketId, WriteId};
 use wire::names::KeyName;
 use wire::om::{KeyPage, ListItem, ListKeys, ListUploads, UploadItem, UploadPage};
 
-use crate::schema::{
+use crate::state::schema::{
     ESCAPE_END, KEY, KeyRow, UPLOAD, UPLOAD_ORDER, UploadRow, after_prefix, corrupt, escape,
     upload_order_row_key, upload_row_key,
 };

@@ -18,8 +18,8 @@ use wire::ids::{BlockId, ContainerId, LoanId, LocalId, SessionId};
 use wire::limits::LOAN_IDS_MAX;
 use wire::om::{Rejection, ReleaseBlocks};
 
-use crate::command::{ExpireLoans, TakeLoan};
-use crate::schema::{LEASE, LOAN, LOAN_SESSION, LeaseRow, LoanRow, Work, decode, pair};
+use crate::state::command::{ExpireLoans, TakeLoan};
+use crate::state::schema::{LEASE, LOAN, LOAN_SESSION, LeaseRow, LoanRow, Work, decode, pair};
 use crate::state::{Lent, Reply, RowsExt, Stop, Txn, block, work};
 
 /// Up to this many released ids are freed by the command itself. More are queued.

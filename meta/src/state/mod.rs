@@ -12,7 +12,7 @@
 //! * A command writes at most `COMMAND_ROWS_MAX` rows. Larger work is queued (see `work`).
 //! * The places of versions ascend, even if the time goes back (see `time`).
 //!
-//! Not here: who proposes commands (see `server` and `worker`), answers to reads (see `answer`,
+//! Not here: who proposes commands (see `server` and `workers`), answers to reads (see `answer`,
 //! which uses the same functions).
 
 pub(crate) mod access;
@@ -20,6 +20,7 @@ pub(crate) mod block;
 pub(crate) mod bucket;
 pub(crate) mod bucket_config;
 pub(crate) mod checksum;
+pub(crate) mod command;
 pub(crate) mod condition;
 pub(crate) mod copy;
 pub(crate) mod damage;
@@ -35,6 +36,7 @@ pub(crate) mod lock;
 pub(crate) mod multipart;
 pub(crate) mod namespace;
 mod restored;
+pub(crate) mod schema;
 pub(crate) mod session;
 pub(crate) mod settings;
 pub(crate) mod time;
@@ -66,9 +68,9 @@ use wire::om::{
 };
 use wire::operator::Quota;
 
-use crate::command::Command;
-use crate::schema::{
-    self, ClockRow, DefaultsRow, HandoverRow, META, META_ACCESS_VERSION, META_CLOCK, META_DEFAULTS,
+use crate::state::command::Command;
+use crate::state::schema::{
+    ClockRow, DefaultsRow, HandoverRow, META, META_ACCESS_VERSION, META_CLOCK, META_DEFAULTS,
     TABLES, decode, encode,
 };
 use crate::state::usage::UsageDeltas;

@@ -31,13 +31,13 @@ use wire::om::{
     ListParts, PartPage, PartRun, Rejection, UploadCompleted, VersionName,
 };
 
-use crate::command::{CountUploads, ExpireUploads};
-use crate::schema::{
+use crate::state::checksum::{PartSums, combine, etag_of, value_of};
+use crate::state::command::{CountUploads, ExpireUploads};
+use crate::state::key::Taken;
+use crate::state::schema::{
     KeyRest, KeyRow, KeyState, PART, PartRow, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER, UploadDoneRow,
     UploadRow, Work, decode, part_row_key, upload_order_row_key, upload_row_key,
 };
-use crate::state::checksum::{PartSums, combine, etag_of, value_of};
-use crate::state::key::Taken;
 use crate::state::version::{self, Cause};
 use crate::state::{
     Bucket, Reply, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock,

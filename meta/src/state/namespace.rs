@@ -18,7 +18,7 @@ use wire::operator::{
     SetBucketQuota,
 };
 
-use crate::schema::{
+use crate::state::schema::{
     ACCESS, ACCESS_USER, BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow,
     BlockState, BucketRow, KEY, NULL_VERSION, UPLOAD, UPLOAD_ORDER, UserRow, VERSION,
     access_row_key, bucket_of_row_key, bucket_row_key, corrupt, decode,

@@ -10,7 +10,7 @@
 use consensus::{Rows, StoreError, WriteBatch};
 use wire::clock::UnixMs;
 
-use crate::schema::{
+use crate::state::schema::{
     ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, META, META_ACCESS_VERSION, META_DEFAULTS,
     META_HANDOVER_BATCH, UserRow, access_row_key, encode,
 };

@@ -9,7 +9,7 @@
 //! One command ends a session and makes OM refuse all its later commits. The queue then takes the
 //! loans back piece by piece.
 //!
-//! Not here: when a session is silent for too long (leader memory, see `worker`).
+//! Not here: when a session is silent for too long (leader memory, see `workers`).
 
 use std::ops::ControlFlow;
 
@@ -17,8 +17,10 @@ use consensus::{Rows, StoreError};
 use wire::ids::{BlockId, SessionId, VersionId, WriteId};
 use wire::om::{KeyCommitted, Rejection, WriteContext};
 
-use crate::command::OpenSession;
-use crate::schema::{BLOCK, BlockRow, REQUEST, SESSION, SESSION_NONCE, SessionRow, Work, pair};
+use crate::state::command::OpenSession;
+use crate::state::schema::{
+    BLOCK, BlockRow, REQUEST, SESSION, SESSION_NONCE, SessionRow, Work, pair,
+};
 use crate::state::{Reply, RowsExt, Stop, Txn, settled, work};
 
 /// Replies are dropped when this many are acknowledged, so that the session's row is written only

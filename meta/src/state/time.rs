@@ -11,8 +11,8 @@
 
 use wire::clock::UnixMs;
 
-use crate::command::Stamp;
-use crate::schema::{ClockRow, Times};
+use crate::state::command::Stamp;
+use crate::state::schema::{ClockRow, Times};
 
 impl Default for ClockRow {
     fn default() -> Self {

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use consensus::{Rows, StoreError};
 use wire::ids::WriteId;
 
-use crate::schema::{PART, PartRow, USAGE, UsageRow, decode};
+use crate::state::schema::{PART, PartRow, USAGE, UsageRow, decode};
 use crate::state::{Bucket, RowsExt, Stop, Txn, end_of, usage};
 
 /// Maximum number of uploads that one command counts. It reads up to 10,000 parts for each.

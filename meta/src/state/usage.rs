@@ -17,7 +17,7 @@ use wire::ids::BucketId;
 use wire::om::{QuotaUnit, Rejection};
 use wire::operator::Quota;
 
-use crate::schema::{USAGE, UsageRow, decode, encode};
+use crate::state::schema::{USAGE, UsageRow, decode, encode};
 use crate::state::{Bucket, RowsExt, Stop, Txn, volume};
 
 /// Changes by row key of `usage`.

@@ -32,7 +32,7 @@ use wire::om::{
     DeleteMarker, DeletedVersion, Rejection, UserId, VersionName, Versioning, WriteCondition,
 };
 
-use crate::schema::{
+use crate::state::schema::{
     Data, KEY, KeyRow, NULL_VERSION, SHARED_WRITE, UsageRow, VERSION, VersionRow, VersionUsage,
     corrupt, key_row_key, version_order_of, version_row_key, versions_prefix,
 };

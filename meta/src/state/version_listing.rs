@@ -13,11 +13,11 @@ use consensus::{Rows, StoreError, Table};
 use wire::names::KeyName;
 use wire::om::{ListVersions, VersionItem, VersionName, VersionPage};
 
-use crate::schema::{
+use crate::state::listing::{common_prefix, escaped, start_name, text_of, unescaped};
+use crate::state::schema::{
     KEY, KeyRow, NULL_VERSION, VERSION, VersionHead, corrupt, decode, key_row_key, version_row_key,
     versions_prefix,
 };
-use crate::state::listing::{common_prefix, escaped, start_name, text_of, unescaped};
 use crate::state::{Bucket, RowsExt, after, end_of, version};
 
 /// The maximum number of rows that are read at a time.

@@ -14,7 +14,7 @@ use wire::names::{S3_VOLUME, VolumeName};
 use wire::om::{QuotaUnit, Rejection, UserId};
 use wire::operator::{CreateVolume, DeleteVolume, ListVolumes, Quota, SetVolume, VolumeInfo};
 
-use crate::schema::{VOLUME, VOLUME_OWNER, VolumeRow, owner_row_key};
+use crate::state::schema::{VOLUME, VOLUME_OWNER, VolumeRow, owner_row_key};
 use crate::state::usage::{self, volume_usage_key};
 use crate::state::{Reply, RowsExt, Stop, Txn, after, end_of};
 

@@ -7,18 +7,18 @@
 //!
 //! Invariant: each step leaves less work or deletes the row, so the queue becomes empty.
 //!
-//! Not here: when steps run (see `worker`).
+//! Not here: when steps run (see `workers`).
 
 use consensus::{Row, Rows, StoreError};
 use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, SessionId, WriteId};
 
-use crate::schema::{
+use crate::state::loan::LOANS_ENDED_MAX;
+use crate::state::schema::{
     LAYOUT, LOAN, LOAN_SESSION, LoanRow, PART, PartRow, UPLOAD, USAGE, UploadRow, WORK,
     WORK_AFTER_GRACE, WORK_NOW, Work, WorkRow, corrupt, decode, encode, layout_row_key, pair,
     work_row_key,
 };
-use crate::state::loan::LOANS_ENDED_MAX;
 use crate::state::time::Cutoff;
 use crate::state::upload_usage::upload_usage_key;
 use crate::state::{
@@ -220,7 +220,7 @@ fn reclaim_session(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Option<W
     }
     let replies = session::row_keys(txn, &pair(session.0, 0), &end, STEP_ROWS_MAX)?;
     for row_key in &replies {
-        txn.delete(crate::schema::REQUEST, row_key)?;
+        txn.delete(crate::state::schema::REQUEST, row_key)?;
     }
     if replies.len() == STEP_ROWS_MAX {
         return Ok(Some(Work::Session { session }));

@@ -26,8 +26,6 @@ mod error;
 mod fleet;
 mod leader;
 mod metrics;
-#[cfg(test)]
-mod model;
 mod operator;
 mod orders;
 mod placement;
@@ -39,6 +37,8 @@ mod schema;
 mod server;
 mod state;
 mod status;
+#[cfg(test)]
+mod tests;
 
 pub use config::ScmConfig;
 pub use error::ScmError;

@@ -13,7 +13,7 @@ use wire::om::{Rejection, VersionName};
 
 use super::model::{self, key_name};
 use super::versions::{Op, Pair};
-use crate::schema::{
+use crate::state::schema::{
     KEY, NULL_VERSION, SHARED_WRITE, VERSION, VersionRow, key_row_key, versions_prefix,
 };
 use crate::state::{Reply, RowsExt, Stop, damage, end_of, version};

@@ -33,9 +33,9 @@ use wire::operator::{
 };
 
 use super::{Core, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, user};
-use crate::command::{self, Command};
 use crate::inspect;
-use crate::schema::{self, Data, KeyRow, TABLES, Work, WorkRow, encode};
+use crate::state::command::{self, Command};
+use crate::state::schema::{self, Data, KeyRow, TABLES, Work, WorkRow, encode};
 
 const SESSION: SessionId = SessionId(1);
 

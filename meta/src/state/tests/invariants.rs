@@ -12,17 +12,17 @@ use wire::ids::{BlockId, BucketId, LocalId, VersionOrder, WriteId};
 use wire::names::KeyName;
 use wire::om::VersionName;
 
-use crate::schema::{
+use crate::state::lease;
+use crate::state::listing;
+use crate::state::loan::first_of;
+use crate::state::multipart::runs_contain;
+use crate::state::schema::{
     BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow, BlockState,
     BucketRow, DELETED, Data, DeletedRow, DocumentRow, KEY, KeyRow, LAYOUT, LOAN, LoanRow,
     NULL_VERSION, PART, PartRow, SESSION, SESSION_NONCE, SHARED_WRITE, SessionRow, UPLOAD, USAGE,
     UploadRow, UsageRow, VERSION, VOLUME, VersionRow, VolumeRow, WORK, Work, WorkRow,
     bucket_of_row_key, document_row_key, version_order_of,
 };
-use crate::state::lease;
-use crate::state::listing;
-use crate::state::loan::first_of;
-use crate::state::multipart::runs_contain;
 use crate::state::upload_usage::{part_bytes, upload_usage_key};
 use crate::state::usage::{bucket_usage_key, volume_usage_key};
 use crate::state::{RowsExt, end_of};

@@ -13,10 +13,10 @@ use wire::om::{
 use wire::version_id::VersionIdKey;
 
 use super::{Core, bucket_ref, commit_key, user};
-use crate::command::MoveVersions;
-use crate::schema::{KeyRow, SearchPlace};
 use crate::state::Reply;
+use crate::state::command::MoveVersions;
 use crate::state::lifecycle::{Found, Search, Thing};
+use crate::state::schema::{KeyRow, SearchPlace};
 
 /// A versioned bucket, and a clock that goes on by one for each command.
 struct World {

@@ -192,8 +192,10 @@ fn a_listing_costs_what_it_returns() {
     let keys: BTreeSet<String> =
         (0..2000).map(|at| format!("deep/{at:04}")).chain(["z".to_owned()]).collect();
     let (mut core, bucket) = filled(&keys, &[]);
-    core.store
-        .corrupt_row(crate::schema::KEY, &crate::schema::key_row_key(bucket.id, b"deep/1000"));
+    core.store.corrupt_row(
+        crate::state::schema::KEY,
+        &crate::state::schema::key_row_key(bucket.id, b"deep/1000"),
+    );
     let request = ListKeys {
         bucket: bucket.clone(),
         prefix: String::new(),

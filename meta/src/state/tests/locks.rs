@@ -30,11 +30,11 @@ use wire::operator::{
 use super::model::{self, KEYS, key_name};
 use super::versions::{self, Op, Pair};
 use super::{invariants, user};
-use crate::command::{self, Command};
-use crate::schema::{
+use crate::state::bucket::s3_volume;
+use crate::state::command::{self, Command};
+use crate::state::schema::{
     BLOCK, BlockRow, BlockState, Data, KEY, KeyRow, UPLOAD_DONE, UploadDoneRow, encode, key_row_key,
 };
-use crate::state::bucket::s3_volume;
 use crate::state::{Reply, RowsExt, damage, version};
 
 #[derive(Debug, Clone)]

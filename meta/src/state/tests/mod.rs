@@ -27,8 +27,8 @@ use wire::om::{
 };
 use wire::scm::Lease;
 
-use crate::command::{self, Command, Floors, Stamp};
-use crate::schema::{BLOCK, TABLES, work_row_key};
+use crate::state::command::{self, Command, Floors, Stamp};
+use crate::state::schema::{BLOCK, TABLES, work_row_key};
 use crate::state::time::Cutoff;
 use crate::state::{OmState, Reply, work};
 

@@ -22,10 +22,10 @@ use wire::version_id::VersionIdKey;
 use super::{
     Core, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants, user,
 };
-use crate::command::{self, Command};
-use crate::schema::{LEASE, LOAN, LeaseRow, VersionRow};
 use crate::state::bucket::{self, s3_volume};
+use crate::state::command::{self, Command};
 use crate::state::loan::first_of;
+use crate::state::schema::{LEASE, LOAN, LeaseRow, VersionRow};
 use crate::state::{Bucket, Reply, RowsExt, lease, version, version_listing};
 
 /// The names of the keys. Some have common prefixes, and some a zero byte, which row keys escape.
@@ -316,8 +316,11 @@ impl World {
                 self.sessions[usize::from(session)] = self.core.open_session(self.next_nonce);
             }
             Op::Expire => {
-                let rows =
-                    self.core.view().rows::<crate::schema::LoanRow>(LOAN, &[], None, 100).unwrap();
+                let rows = self
+                    .core
+                    .view()
+                    .rows::<crate::state::schema::LoanRow>(LOAN, &[], None, 100)
+                    .unwrap();
                 let loans = rows.iter().map(|(row_key, _)| first_of(row_key)).collect();
                 let taken_before_ms = self.core.now_ms - 20_000;
                 self.run(command::ExpireLoans { loans, taken_before_ms });
@@ -450,9 +453,9 @@ impl World {
                 parts.dedup();
                 let rows = self.core.view();
                 let named = parts.iter().map(|part| {
-                    let row_key = crate::schema::part_row_key(upload, u32::from(*part));
-                    let row: Option<crate::schema::PartRow> =
-                        rows.row(crate::schema::PART, &row_key).unwrap();
+                    let row_key = crate::state::schema::part_row_key(upload, u32::from(*part));
+                    let row: Option<crate::state::schema::PartRow> =
+                        rows.row(crate::state::schema::PART, &row_key).unwrap();
                     let etag = row.map_or_else(|| etag_of_size(0), |row| row.etag);
                     CompletedPart { part: u32::from(*part), etag: Some(etag), checksum: None }
                 });
@@ -556,7 +559,7 @@ proptest! {
         world.check();
         world.check_batches(&sizes);
         prop_assert_eq!(world.gone, world.lent.len());
-        prop_assert!(!world.core.view().rows::<crate::schema::BlockRow>(crate::schema::BLOCK, &[], None, 1)
+        prop_assert!(!world.core.view().rows::<crate::state::schema::BlockRow>(crate::state::schema::BLOCK, &[], None, 1)
             .unwrap().iter().any(|_| true));
     }
 }

@@ -37,8 +37,8 @@ use wire::version_id::VersionIdKey;
 use super::{
     Core, block_id, bucket_ref, commit_key, commit_part, entry_of, etag_of_size, invariants, user,
 };
-use crate::command;
-use crate::schema::{self, KeyRow, TABLES};
+use crate::state::command;
+use crate::state::schema::{self, KeyRow, TABLES};
 use crate::state::{
     Reply, RowsExt, Stop, bucket, bucket_config, listing, namespace, version, version_listing,
     volume,

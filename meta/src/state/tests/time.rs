@@ -6,7 +6,7 @@ use wire::operator::ConfirmTime;
 
 use super::model::{self, World};
 use super::{believed, commit_key, invariants, legacy};
-use crate::command::{BeginHandover, EndSession, FinishHandover, Stamp};
+use crate::state::command::{BeginHandover, EndSession, FinishHandover, Stamp};
 use crate::state::time::Cutoff;
 use crate::state::{Reply, work};
 

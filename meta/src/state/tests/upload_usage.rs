@@ -9,9 +9,9 @@ use wire::operator::{Quota, SetBucketQuota};
 
 use super::model::World;
 use super::{believed, commit_part, invariants, legacy, user};
-use crate::command::CountUploads;
 use crate::state::Reply;
 use crate::state::bucket::s3_volume;
+use crate::state::command::CountUploads;
 
 fn begin(world: &mut World) -> WriteId {
     let context = world.context(world.session(false));

@@ -23,8 +23,8 @@ use wire::om::{
 
 use super::model::{self, KEYS, World, key_name, other_ops};
 use super::{commit_key, commit_part};
-use crate::command::Command;
-use crate::schema::{KeyRow, VersionRow};
+use crate::state::command::Command;
+use crate::state::schema::{KeyRow, VersionRow};
 use crate::state::{Reply, layout, version, version_listing};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;

@@ -17,19 +17,19 @@ use wire::status::Failure;
 
 use super::age::AgeLog;
 use super::{BACKLOG_COUNTED_MAX, STEPS_MAX};
-use crate::command::{
-    BeginHandover, Command, EndSession, ExpireLoans, ExpireUploads, FinishHandover, WorkOff,
-};
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
-use crate::schema::{
-    DELETED, HandoverRow, LOAN, LoanRow, SESSION, SessionRow, UPLOAD_DONE, UploadDoneRow, WORK,
-    pair,
-};
 use crate::server::Om;
+use crate::state::command::{
+    BeginHandover, Command, EndSession, ExpireLoans, ExpireUploads, FinishHandover, WorkOff,
+};
 use crate::state::deletion::HANDOVER_BLOCKS_MAX;
 use crate::state::loan::{LOANS_ENDED_MAX, first_of};
 use crate::state::multipart::UPLOADS_EXPIRED_MAX;
+use crate::state::schema::{
+    DELETED, HandoverRow, LOAN, LoanRow, SESSION, SessionRow, UPLOAD_DONE, UploadDoneRow, WORK,
+    pair,
+};
 use crate::state::time::Cutoff;
 use crate::state::{Reply, RowsExt, deletion, session, work};
 
@@ -209,7 +209,7 @@ async fn hand_over_batch(
     om.count_damaged(memory, DELETED, &batch.damaged_rows);
     let block_rows: Vec<Vec<u8>> =
         batch.damaged_blocks.iter().map(|block| block.to_row_key().to_vec()).collect();
-    om.count_damaged(memory, crate::schema::BLOCK, &block_rows);
+    om.count_damaged(memory, crate::state::schema::BLOCK, &block_rows);
     let blocks: Vec<BlockId> = batch.blocks;
     memory.call(LogDeletions { batch: handover.batch, blocks }).await?;
     wire::failpoint::hit("meta_deletion_handed_over");

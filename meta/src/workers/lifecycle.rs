@@ -48,16 +48,16 @@ use wire::operator::{
 use wire::status::{Failure, Status};
 
 use super::reclaim::propose;
-use crate::command::{MoveVersions, NoteLifecycle, VersionMove};
 use crate::config::OmConfig;
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
-use crate::schema::{
+use crate::server::{Om, unexpected};
+use crate::state::command::{MoveVersions, NoteLifecycle, VersionMove};
+use crate::state::lifecycle::{Found, Page, Search, Thing, key_at};
+use crate::state::schema::{
     BUCKET, LifecycleRow, META, META_LIFECYCLE, META_LIFECYCLE_PAUSED, SearchPlace,
     bucket_of_row_key, bucket_row_key,
 };
-use crate::server::{Om, unexpected};
-use crate::state::lifecycle::{Found, Page, Search, Thing, key_at};
 use crate::state::{Reply, RowsExt, Stop, bucket, bucket_config, end_of, usage};
 
 /// Maximum number of rows in a page. Reading them takes some ten milliseconds.

@@ -26,9 +26,9 @@ use wire::status::{Failure, Status};
 
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
-use crate::schema::{BLOCK, BlockRow, BlockState, TABLES, decode};
 use crate::server::Om;
 use crate::state::after;
+use crate::state::schema::{BLOCK, BlockRow, BlockState, TABLES, decode};
 
 /// Maximum number of rows that one turn reads. This takes some ten milliseconds.
 const ROWS_MAX: usize = 20_000;
@@ -265,7 +265,7 @@ mod tests {
     use wire::ids::{BucketId, ContainerId, WriteId};
 
     use super::*;
-    use crate::schema::encode;
+    use crate::state::schema::encode;
 
     fn check(container: u64, first: u64, last: u64, live: &[(u64, u32)]) -> CheckBlocks {
         let live = live.iter().map(|(first, count)| (LocalId(*first), *count)).collect();

@@ -9,9 +9,9 @@ use wire::om::{
 use wire::status::{Failure, Status};
 use zeroize::Zeroizing;
 
-use crate::command;
 use crate::seal;
 use crate::server::Om;
+use crate::state::command;
 use crate::state::{Current, RowsExt, Stop, access};
 
 impl Om {

@@ -11,10 +11,10 @@ use wire::ids::{BucketId, WriteId};
 use wire::status::Failure;
 
 use super::reclaim::{propose, worked};
-use crate::command::CountUploads;
 use crate::leases::LeaderMemory;
-use crate::schema::{UPLOAD_ORDER, USAGE};
 use crate::server::Om;
+use crate::state::command::CountUploads;
+use crate::state::schema::{UPLOAD_ORDER, USAGE};
 use crate::state::upload_usage::{UPLOADS_COUNTED_MAX, upload_usage_key};
 use crate::state::{RowsExt, after};
 

@@ -19,11 +19,11 @@ use wire::operator::ClockReport;
 
 use crate::config::OmConfig;
 use crate::lock_clock::LockClock;
-use crate::schema::{
+use crate::state::lifecycle::Search;
+use crate::state::schema::{
     BUCKET, BucketRow, ClockRow, KEY, KeyRow, META, META_CLOCK, SearchPlace, VERSION, VersionRow,
     decode,
 };
-use crate::state::lifecycle::Search;
 use crate::state::{RowsExt, bucket_config, end_of};
 
 /// Maximum number of rows that are read in the search. Status is asked often.

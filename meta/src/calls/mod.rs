@@ -3,10 +3,15 @@
 //! Not here: operators' requests (see `operators`), loans (see `lending`), which replica answers
 //! (see `server`).
 
+mod clock;
+mod encryption_key;
+mod loan;
+pub(crate) mod operator;
+mod user;
+
 use client::service::CallError;
 use consensus::ReadView;
 use wire::block::{BlockEntry, BlockToken};
-use wire::clock;
 use wire::ids::BucketId;
 use wire::names::BucketName;
 use wire::om::{
@@ -17,10 +22,10 @@ use wire::om::{
 use wire::segments::Segments;
 use wire::status::{Failure, Status};
 
-use crate::command;
 use crate::leases::LeaderMemory;
-use crate::schema::{PART, PartRow, UsageRow, part_row_key};
 use crate::server::{Om, unexpected};
+use crate::state::command;
+use crate::state::schema::{PART, PartRow, UsageRow, part_row_key};
 use crate::state::{
     Bucket, Reply, RowsExt, Stop, block, bucket, bucket_config, layout, listing, lock, multipart,
     usage, version, version_listing,
@@ -56,7 +61,11 @@ impl Om {
                     version::object(view.as_ref(), &bucket, key, Some(version.name))
                 {
                     let settings = &row.rest.state.settings;
-                    lock::decide_removal(settings, clock::now_ms(), version.bypasses_governance)?;
+                    lock::decide_removal(
+                        settings,
+                        wire::clock::now_ms(),
+                        version.bypasses_governance,
+                    )?;
                 }
             }
         }

@@ -12,10 +12,10 @@ use wire::om::{
 };
 use wire::status::{Failure, Status};
 
-use crate::command::SetEncryptionKey;
-use crate::schema::{EncryptionKeyRow, EncryptionKeyVersion};
 use crate::server::Om;
+use crate::state::command::SetEncryptionKey;
 use crate::state::encryption_key;
+use crate::state::schema::{EncryptionKeyRow, EncryptionKeyVersion};
 
 impl Om {
     pub(crate) async fn seal_data_key(&self, request: SealDataKey) -> Result<ByteBuf, CallError> {

@@ -32,7 +32,7 @@ use wire::operator::{
 };
 use wire::scm::Lease;
 
-use crate::schema::{LifecycleRow, UsageRow};
+use crate::state::schema::{LifecycleRow, UsageRow};
 
 /// What the proposer of a command knows about the time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -19,17 +19,17 @@ use wire::operator::{
 };
 use wire::status::{Failure, Status};
 
-use crate::clock_report;
-use crate::command::Command;
-use crate::schema::{
+use crate::calls::clock;
+use crate::server::{Om, unexpected};
+use crate::state::command::Command;
+use crate::state::schema::{
     LOAN, SESSION, SessionRow, TABLES, UPLOAD_ORDER, USAGE, UsageRow, VOLUME, WORK, decode,
 };
-use crate::server::{Om, unexpected};
 use crate::state::usage::volume_usage_key;
 use crate::state::{
     Reply, RowsExt, Stop, bucket, damage, deletion, end_of, layout, namespace, version, volume,
 };
-use crate::worker::{LIFECYCLE_WORKER, lifecycle_status, preview_lifecycle};
+use crate::workers::{LIFECYCLE_WORKER, lifecycle_status, preview_lifecycle};
 
 /// Counts stop at this number.
 pub(crate) const COUNTED_MAX: usize = 10_000;
@@ -44,8 +44,8 @@ impl Om {
                 let (config, lock_clock) = (self.config().clone(), self.lock_clock().clone());
                 let has_peers = self.has_peers();
                 let read = move |view: &ReadView| {
-                    let clock = clock_report::report(view, &lock_clock, has_peers)?;
-                    let is_clock_held = clock_report::awaits_confirmation(view, &config, clock)?;
+                    let clock = clock::report(view, &lock_clock, has_peers)?;
+                    let is_clock_held = clock::awaits_confirmation(view, &config, clock)?;
                     Ok(OmOverview { is_clock_held, ..overview(view, delete_grace_ms, clock)? })
                 };
                 self.read_many(false, read).await.map(OmReply::GetOmOverview)

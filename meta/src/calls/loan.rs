@@ -1,7 +1,7 @@
 //! Answers to gateways about sessions and loans: renewing a session, lending block ids, degrading
 //! containers.
 //!
-//! Not here: which ids are lent (see `state::loan`), leases from SCM (see `worker`).
+//! Not here: which ids are lent (see `state::loan`), leases from SCM (see `workers`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use wire::om::{DegradeBlocks, Loan, Rejection, RenewSession, TakeLoan};
 use wire::scm::{DegradeContainer, Degraded};
 use wire::status::{Failure, Status};
 
-use crate::command;
 use crate::leases::LeaderMemory;
 use crate::prepare;
-use crate::schema::{SESSION, SessionRow};
 use crate::server::{Om, unexpected};
+use crate::state::command;
+use crate::state::schema::{SESSION, SessionRow};
 use crate::state::{Reply, RowsExt};
-use crate::worker;
+use crate::workers;
 
 /// How long a call for a loan waits for a lease. After that the caller is told to try again.
 const LEASE_WAIT: Duration = Duration::from_secs(2);
@@ -120,7 +120,7 @@ impl Om {
         if !memory.may_ask_around(replication) {
             return Ok(None);
         }
-        let asked = worker::lease_around(self, memory, replication, avoid, avoid_datanodes);
+        let asked = workers::lease_around(self, memory, replication, avoid, avoid_datanodes);
         match tokio::time::timeout(AROUND_WAIT, asked).await {
             Ok(Ok(lease)) => Ok(lease),
             Ok(Err(failure)) => {

@@ -12,9 +12,9 @@ use wire::ids::ContainerId;
 use wire::scm::{self, ListRetirable};
 use wire::status::Failure;
 
-use crate::command::RetireContainer;
 use crate::leases::LeaderMemory;
 use crate::server::Om;
+use crate::state::command::RetireContainer;
 use crate::state::{Reply, lease};
 
 /// Maximum number of candidates per call.

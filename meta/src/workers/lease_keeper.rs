@@ -15,13 +15,13 @@ use wire::limits::LEASE_IDS;
 use wire::scm::{GrantLease, SyncLeases};
 use wire::status::Failure;
 
-use crate::command::{AddLease, DropLeases, EndLeases, InitDefaults};
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
 use crate::prepare;
-use crate::schema::{LeaseRow, META, META_DEFAULTS};
 use crate::server::Om;
 use crate::state::RowsExt;
+use crate::state::command::{AddLease, DropLeases, EndLeases, InitDefaults};
+use crate::state::schema::{LeaseRow, META, META_DEFAULTS};
 
 /// OM asks for more ids when fewer than this are left. A gateway takes 256 at a time.
 const IDS_LOW: u64 = LEASE_IDS / 8;

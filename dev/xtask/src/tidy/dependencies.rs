@@ -15,6 +15,7 @@ use crate::workspace::Workspace;
 const ARROWS: &[(&str, &[&str])] = &[
     ("wire", &[]),
     ("platform", &[]),
+    ("http-client", &[]),
     ("consensus", &["wire", "platform"]),
     ("client", &["wire", "platform"]),
     ("peers", &["wire", "platform", "consensus", "client"]),

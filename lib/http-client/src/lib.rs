@@ -1,0 +1,41 @@
+//! The one client for outgoing HTTP/1.1: to other nodes, S3, the admin API and Vault.
+//!
+//! ```text
+//!   Client   one server: limits concurrent requests, their time and the size of responses
+//!   Pool     any server: hyper-util's pool of kept-alive connections; nodes use it directly
+//!   Connector   name look-up -> TCP -> TLS
+//! ```
+//!
+//! Invariants:
+//! * A request is sent again only if none of it was written. All other retries are the caller's.
+//! * No certificate is accepted without a check, and `https` is never called without TLS.
+//!
+//! Not here: signatures, redirects, proxies, and the serving side (`client::http`).
+
+mod client;
+mod endpoint;
+mod error;
+mod pool;
+mod resolver;
+mod tls;
+
+use bytes::Bytes;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full};
+
+pub use self::client::{Client, Config, Response};
+pub use endpoint::{Endpoint, InvalidEndpoint};
+pub use error::{Error, TransportError};
+pub use pool::{Pool, PoolConfig};
+pub use tls::{ClientTls, Trust, TrustError, system_authorities};
+
+/// An error of any type.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The body of a request. It is boxed, so that hyper's client is compiled only once.
+pub type Body = UnsyncBoxBody<Bytes, BoxError>;
+
+/// Returns a body that consists of `bytes`.
+pub fn full(bytes: impl Into<Bytes>) -> Body {
+    Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
+}

@@ -1,0 +1,122 @@
+//! Kept-alive connections: hyper-util's pool, and the connector that opens connections for it.
+//!
+//! The pool does not limit its connections. Its callers limit their concurrent requests instead.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use http::uri::Scheme;
+use http::{Request, Uri};
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
+use hyper_util::client::legacy::{self, ResponseFuture};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tower::Service;
+
+use crate::Body;
+use crate::error::io_cause;
+use crate::resolver::Resolver;
+use crate::tls::{self, ClientTls};
+
+/// Time between two keep-alive probes of TCP.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
+/// Number of unanswered probes after which a connection counts as broken.
+const KEEPALIVE_RETRIES: u32 = 3;
+
+/// The settings of a [`Pool`].
+#[derive(Debug)]
+pub struct PoolConfig {
+    /// TLS for `https` URLs, which are refused without it.
+    pub tls: Option<Arc<dyn ClientTls>>,
+    /// Maximum time to open a TCP connection.
+    pub connect_timeout: Duration,
+    /// How long sent data may stay unacknowledged, and how long a connection may be silent before
+    /// TCP probes it. `None` leaves both to the system.
+    pub tcp_timeout: Option<Duration>,
+    /// How long an idle connection is kept. `None` keeps it until the server closes it.
+    pub idle_timeout: Option<Duration>,
+    /// Maximum number of idle connections to one server.
+    pub idle_per_host_max: usize,
+}
+
+/// Connections to any number of servers.
+#[derive(Debug)]
+pub struct Pool(legacy::Client<Connector, Body>);
+
+impl Pool {
+    /// Creates a pool. It does not connect yet.
+    pub fn new(config: PoolConfig) -> Self {
+        let mut tcp = HttpConnector::new_with_resolver(Resolver::default());
+        tcp.enforce_http(false);
+        // The last piece of a request must not wait for an acknowledgement of the one before.
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(config.connect_timeout));
+        if config.tcp_timeout.is_some() {
+            tcp.set_tcp_user_timeout(config.tcp_timeout);
+            tcp.set_keepalive(config.tcp_timeout);
+            tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
+            tcp.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
+        }
+
+        let client = legacy::Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(config.idle_timeout)
+            .pool_max_idle_per_host(config.idle_per_host_max)
+            .build(Connector { tcp, tls: config.tls });
+        Self(client)
+    }
+
+    /// Sends a request with an absolute URL, and waits for the head of the response.
+    pub fn send(&self, request: Request<Body>) -> ResponseFuture {
+        self.0.request(request)
+    }
+}
+
+/// A connection with or without TLS.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+impl Connection for Box<dyn Stream> {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+#[derive(Clone)]
+struct Connector {
+    tcp: HttpConnector<Resolver>,
+    tls: Option<Arc<dyn ClientTls>>,
+}
+
+impl Connector {
+    async fn connect(mut self, uri: Uri) -> io::Result<TokioIo<Box<dyn Stream>>> {
+        let stream = self.tcp.call(uri.clone()).await.map_err(|error| io_cause(&error))?;
+        let stream = stream.into_inner();
+        if uri.scheme() != Some(&Scheme::HTTPS) {
+            return Ok(TokioIo::new(Box::new(stream)));
+        }
+
+        let tls = self.tls.ok_or_else(|| io::Error::other("TLS needs a trusted authority"))?;
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let stream = tls::handshake(&*tls, host, stream).await?;
+        Ok(TokioIo::new(Box::new(stream)))
+    }
+}
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Box<dyn Stream>>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.tcp.poll_ready(context).map_err(io::Error::other)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        Box::pin(self.clone().connect(uri))
+    }
+}

@@ -1,0 +1,127 @@
+//! The client's side of TLS: which authorities it trusts, and which name a certificate must have.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+
+use crate::BoxError;
+
+/// Maximum time for a handshake, which needs two round trips and some arithmetic.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Where Linux distributions keep the authorities that the machine trusts.
+const SYSTEM_AUTHORITIES: &[&str] = &[
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/cert.pem",
+];
+
+/// Returns the file with the authorities that the machine trusts.
+pub fn system_authorities() -> Option<PathBuf> {
+    SYSTEM_AUTHORITIES.iter().map(PathBuf::from).find(|file| file.is_file())
+}
+
+/// The source of TLS settings. It is asked for each connection, so certificates can be replaced.
+pub trait ClientTls: fmt::Debug + Send + Sync {
+    /// Returns the settings for the next connection.
+    fn config(&self) -> io::Result<Arc<ClientConfig>>;
+
+    /// Returns the name that the server's certificate must have, if it is not the host's.
+    fn server_name(&self) -> Option<&str> {
+        None
+    }
+
+    /// Adds advice for users to the error of a handshake.
+    fn explain(&self, _server_name: &str, error: io::Error) -> io::Error {
+        error
+    }
+}
+
+pub(crate) async fn handshake(
+    tls: &dyn ClientTls,
+    host: &str,
+    stream: TcpStream,
+) -> io::Result<TlsStream<TcpStream>> {
+    let name = tls.server_name().unwrap_or(host);
+    let server_name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+    let handshake = TlsConnector::from(tls.config()?).connect(server_name, stream);
+
+    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long"));
+    let result = timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(late);
+    result.map_err(|error| tls.explain(name, error))
+}
+
+/// TLS for a client that has no certificate of its own.
+#[derive(Debug)]
+pub struct Trust {
+    config: Arc<ClientConfig>,
+    authority: PathBuf,
+    server_name: Option<String>,
+}
+
+/// A file of authorities that cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("use the authority {}", .path.display())]
+pub struct TrustError {
+    path: PathBuf,
+    source: BoxError,
+}
+
+impl Trust {
+    /// Trusts the certificates that the authorities in a PEM file have signed, and no others. They
+    /// must be for `server_name` or, without one, for the host that is called.
+    pub fn open(authority: &Path, server_name: Option<String>) -> Result<Arc<Self>, TrustError> {
+        let authority = authority.to_owned();
+        match load(&authority) {
+            Ok(config) => Ok(Arc::new(Self { config: Arc::new(config), authority, server_name })),
+            Err(source) => Err(TrustError { path: authority, source }),
+        }
+    }
+}
+
+impl ClientTls for Trust {
+    fn config(&self) -> io::Result<Arc<ClientConfig>> {
+        Ok(self.config.clone())
+    }
+
+    fn server_name(&self) -> Option<&str> {
+        self.server_name.as_deref()
+    }
+
+    fn explain(&self, server_name: &str, error: io::Error) -> io::Error {
+        io::Error::other(format!(
+            "{error} (the certificate is checked by {} under the name {server_name}; --ca PEM \
+             names another authority)",
+            self.authority.display()
+        ))
+    }
+}
+
+fn load(authority: &Path) -> Result<ClientConfig, BoxError> {
+    let certificates: Vec<_> = CertificateDer::pem_file_iter(authority)
+        .and_then(Iterator::collect)
+        .map_err(|error| format!("cannot read {}: {error}", authority.display()))?;
+
+    let mut roots = RootCertStore::empty();
+    match roots.add_parsable_certificates(certificates) {
+        (0, 0) => return Err(format!("{} holds no certificate", authority.display()).into()),
+        (0, count) => return Err(format!("none of its {count} certificates can be used").into()),
+        _ => {}
+    }
+
+    let provider = Arc::new(crypto::ring::default_provider());
+    let mut config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
+}

@@ -8,8 +8,8 @@ use wire::block::Replication;
 use wire::host::HostPort;
 use wire::om::{BucketInfo, StorageClass};
 
-use crate::access_log::AccessLog;
 use crate::key_service::KeyService;
+use crate::logs::access_log::AccessLog;
 use crate::network::Network;
 
 /// The settings of the S3 port that an operator can change.

@@ -20,16 +20,16 @@ use http_body::Body;
 use tracing::Instrument;
 use wire::names::BucketName;
 
-use crate::access::activity::{About, Answered};
 use crate::access::authentication::{Caller, Signed, authenticate};
-use crate::access::budget::{Grant, UNCHARGED_BYTES, guarded};
 use crate::access::gateway::Gateway;
-use crate::access::payer::Payer;
 use crate::access::request::{Connection, RequestContext};
 use crate::body::request_body::Source;
 use crate::bucket::config::cors::CrossOrigin;
-use crate::bucket_log::{self, Records};
+use crate::limits::budget::{Grant, UNCHARGED_BYTES, guarded};
+use crate::limits::payer::Payer;
 use crate::localhost;
+use crate::log_delivery::{self, Records};
+use crate::logs::activity::{About, Answered};
 use crate::protocol::arguments::Arguments;
 use crate::protocol::error::{Denial, S3Error, clip};
 use crate::protocol::query::Query;
@@ -136,7 +136,7 @@ pub(crate) async fn answer(gateway: Arc<Gateway>, mut parts: Parts, body: Source
         bytes_in: received.load(Ordering::Relaxed),
         bytes_out: response.body().size_hint().exact().unwrap_or_default(),
     };
-    bucket_log::log(&gateway, &mut response, records, id, (started_ns, answered.bytes_in > 0));
+    log_delivery::log(&gateway, &mut response, records, id, (started_ns, answered.bytes_in > 0));
     remember(&gateway, answered);
     response
 }
@@ -210,13 +210,13 @@ impl Drop for Unanswered<'_> {
         let (id, bytes_in) = (gateway.request_id(), self.received.load(Ordering::Relaxed));
         // HTTP has no status for this, so the logs get that of nginx.
         let status = StatusCode::from_u16(499).expect("it has three digits");
-        let records = bucket_log::records(
+        let records = log_delivery::records(
             self.context,
             || self.route.log_name(),
             &Ok(response::empty(status)),
         );
         let mut unsent = response::empty(status);
-        bucket_log::log(gateway, &mut unsent, records, id, (self.started_ns, bytes_in > 0));
+        log_delivery::log(gateway, &mut unsent, records, id, (self.started_ns, bytes_in > 0));
         let answered = Answered {
             id,
             method: parts.method.clone(),
@@ -315,7 +315,7 @@ async fn handle(
             request.about.user = Some(user.clone());
         }
     });
-    *records = bucket_log::records(&context, || route.log_name(), &outcome);
+    *records = log_delivery::records(&context, || route.log_name(), &outcome);
     match outcome {
         Err(refusal) if refusal.code == "NoSuchBucket" && is_health_check(&context) => {
             Ok(response::empty(StatusCode::OK))

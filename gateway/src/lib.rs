@@ -28,43 +28,30 @@
 //! Not here: signatures and permission (auth), blocks (client), what a commit means (meta).
 
 mod access;
-#[cfg(test)]
-mod access_behaviour;
-mod access_log;
-#[cfg(test)]
-mod argument_behaviour;
-#[cfg(test)]
-mod behaviour;
 mod body;
 mod bucket;
-mod bucket_log;
 pub mod config;
 mod dispatch;
 mod key_service;
+mod limits;
 mod localhost;
+mod log_delivery;
+mod logs;
 pub mod metrics;
 mod network;
 mod object;
 mod protocol;
-#[cfg(test)]
-mod refusal_behaviour;
 mod routes;
-#[cfg(test)]
-mod rules_behaviour;
 mod server;
 mod sts;
 #[cfg(test)]
-mod testing;
-#[cfg(test)]
-mod version_behaviour;
+mod tests;
 mod website;
-#[cfg(test)]
-mod website_behaviour;
 
 pub use access::gateway::Gateway;
-pub use access_log::AccessLog;
 pub use config::GatewayConfig;
 pub use key_service::KeyService;
+pub use logs::access_log::AccessLog;
 pub use network::Network;
 pub use protocol::lifecycle::read_file as read_lifecycle_file;
 pub use server::client_address;

@@ -53,14 +53,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use wire::status::Failure;
 
-use crate::access::budget::Budget;
-use crate::access::connection_slot::ConnectionSlot;
 use crate::access::gateway::Gateway;
 use crate::access::request::Connection;
 use crate::body::request_body::Source;
-use crate::bucket_log;
 use crate::config::GatewayConfig;
 use crate::dispatch;
+use crate::limits::budget::Budget;
+use crate::limits::connection_slot::ConnectionSlot;
+use crate::log_delivery;
 use crate::metrics;
 use crate::network::Network;
 use crate::protocol::response::{Response, ResponseBody};
@@ -116,7 +116,7 @@ impl Gateway {
         // that calls it.
         Box::pin(async move {
             let stop = CancellationToken::new();
-            let logs = platform::task::spawn(bucket_log::deliver(self.clone(), stop.clone()));
+            let logs = platform::task::spawn(log_delivery::deliver(self.clone(), stop.clone()));
             let outcome = serve(self.clone(), listener, tls, shutdown).await;
             stop.cancel();
             if tokio::time::timeout(LOG_DEADLINE, logs).await.is_err() {

@@ -28,7 +28,6 @@ use http::{HeaderMap, Method, StatusCode};
 use wire::names::{BucketName, KeyName};
 use wire::om::KeyInfo;
 
-use crate::access::activity::About;
 use crate::access::authentication::Caller;
 use crate::access::gateway::Gateway;
 use crate::access::operation::{Ask, Operation};
@@ -36,7 +35,8 @@ use crate::access::request::{Connection, RequestContext};
 use crate::body::request_body::Source;
 use crate::bucket::config::cors;
 use crate::bucket::config::website::{WEBSITE, present};
-use crate::bucket_log::{self, Records};
+use crate::log_delivery::{self, Records};
+use crate::logs::activity::About;
 use crate::object::get;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::headers::sent_again;
@@ -80,7 +80,7 @@ pub(crate) async fn visit(
         return Err(S3Error::not_found(code, message).with("BucketName", name.as_str()));
     };
     let outcome = show(&context, &website, id).await;
-    *records = bucket_log::records(
+    *records = log_delivery::records(
         &context,
         || format!("WEBSITE.{}.OBJECT", context.parts.method),
         &outcome,

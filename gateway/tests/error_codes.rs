@@ -27,10 +27,12 @@ const ELEMENTS: &[&str] = &["BucketName", "Date", "Days", "Key", "NoncurrentDays
 fn collect(directory: &Path, found: &mut Vec<(String, String)>) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
-        let name = path.file_name().unwrap().to_str().unwrap();
+        if path.file_stem().unwrap() == "tests" {
+            continue;
+        }
         if path.is_dir() {
             collect(&path, found);
-        } else if !name.ends_with("behaviour.rs") {
+        } else {
             let text = fs::read_to_string(&path).unwrap();
             let pieces: Vec<&str> =
                 text.split("#[cfg(test)]\nmod tests").next().unwrap().split('"').collect();

@@ -12,16 +12,16 @@ use client::service::{CallError, Datanodes, OmService};
 use client::session::Session;
 use wire::gateway::Space;
 
-use crate::access::activity::Memory;
 use crate::access::authentication::SigningKeys;
-use crate::access::bucket_logs::BucketLogs;
-use crate::access::budget::Budget;
 use crate::access::documents::Documents;
 use crate::access::permission::Buckets;
 use crate::access::rules::KnownRules;
-use crate::access::shared_md5::SharedMd5;
 use crate::config::GatewayConfig;
 use crate::key_service::EncryptionKeys;
+use crate::limits::budget::Budget;
+use crate::limits::shared_md5::SharedMd5;
+use crate::logs::activity::Memory;
+use crate::logs::bucket_log::BucketLogs;
 use crate::metrics::RequestMetrics;
 use crate::protocol::response::RequestId;
 

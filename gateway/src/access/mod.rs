@@ -7,19 +7,13 @@
 //! Not here: signatures and rules (auth), the permissions that each operation needs (`routes`).
 
 pub(crate) mod acl;
-pub(crate) mod activity;
 pub(crate) mod authentication;
-pub(crate) mod bucket_logs;
-pub(crate) mod budget;
 mod byte_cache;
 mod check;
-pub(crate) mod connection_slot;
 pub(crate) mod documents;
 pub(crate) mod gateway;
 mod lookups;
 pub(crate) mod operation;
-pub(crate) mod payer;
 pub(crate) mod permission;
 pub(crate) mod request;
 pub(crate) mod rules;
-pub(crate) mod shared_md5;

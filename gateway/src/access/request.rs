@@ -6,12 +6,12 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use auth::{Conditions, Identity, Payload, Signature, Writing};
+use auth::{Action, Conditions, Identity, LoggedBucket, Payload, Signature, Writing};
 use client::http::Sender;
 use client::http::tls::TlsSession;
-use http::header::{REFERER, USER_AGENT};
+use http::header::{CONTENT_TYPE, REFERER, USER_AGENT};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Request};
 use tracing::Instrument;
 use wire::clock::UnixMs;
 use wire::names::{BucketName, KeyName};
@@ -20,11 +20,12 @@ use wire::om::{
 };
 
 use crate::access::authentication::{Caller, User};
-use crate::access::budget::{Grant, UNCHARGED_BYTES};
-use crate::access::connection_slot::ConnectionSlot;
 use crate::access::gateway::Gateway;
-use crate::access::operation::Operation;
-use crate::access::payer::Payer;
+use crate::access::operation::{Ask, Operation};
+use crate::limits::budget::{Grant, UNCHARGED_BYTES};
+use crate::limits::connection_slot::ConnectionSlot;
+use crate::limits::payer::Payer;
+use crate::logs::bucket_log::DeletedKey;
 use crate::protocol::arguments::{Argument, Arguments};
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
@@ -33,6 +34,10 @@ use crate::protocol::target::Target;
 /// Memory in bytes that an entry of a listing usually takes, in OM's page and in the answer
 /// together.
 const LISTED_ENTRY_BYTES: usize = 1024;
+
+/// Writes a log. The authorizer is asked whether the target's rules permit it to the service that
+/// delivers logs.
+static DELIVERY: Operation = Operation::plain("DeliverAccessLog", &[Ask::of(Action::PutObject)]);
 
 /// The connection that a request came over.
 #[derive(Clone, Default)]
@@ -95,15 +100,6 @@ pub(crate) struct Findings {
     pub(crate) form_key: Option<KeyName>,
     /// The user who signed a form, and how.
     pub(crate) form_user: Option<(Arc<Identity>, Signature)>,
-}
-
-/// What became of a key in a list.
-#[derive(Debug)]
-pub(crate) struct DeletedKey {
-    pub(crate) key: String,
-    pub(crate) version_id: Option<String>,
-    /// The status and S3's code of the error. None if the request ended before they were known.
-    pub(crate) outcome: Option<(StatusCode, Option<&'static str>)>,
 }
 
 /// What permission depends on and the head of a request does not say. Its handler finds it out.
@@ -188,6 +184,46 @@ impl RequestContext {
             witness: AtomicU64::new(0),
             version_witness: AtomicU64::new(0),
         }
+    }
+
+    /// Returns the request that writes a log of the bucket `source`. It is permitted by the rules
+    /// of the target, as on AWS.
+    pub(crate) fn delivery(
+        gateway: &Arc<Gateway>,
+        source: &BucketInfo,
+        target: &BucketName,
+        key: KeyName,
+    ) -> Arc<Self> {
+        let (mut parts, ()) = Request::new(()).into_parts();
+        parts.method = Method::PUT;
+        let mut headers = HeaderMap::new();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        let source = LoggedBucket {
+            name: source.source_name().as_str().to_owned(),
+            owner: source.owner.id.0.clone(),
+        };
+        Arc::new(Self {
+            gateway: gateway.clone(),
+            received_ms: wire::clock::now_ms(),
+            // Many policies refuse requests without TLS. This one does not leave the cluster.
+            connection: Connection { is_secure: true, ..Connection::default() },
+            operation: &DELIVERY,
+            parts,
+            merged_headers: Some(headers),
+            query: Query::default(),
+            target: Target {
+                bucket: Some(target.as_str().to_owned()),
+                key: Some(key),
+                is_virtual_host: false,
+            },
+            bucket_name: Some(target.clone()),
+            caller: Caller::LogDelivery(source),
+            arguments: Default::default(),
+            resolved: Default::default(),
+            findings: Arc::default(),
+            witness: AtomicU64::new(0),
+            version_witness: AtomicU64::new(0),
+        })
     }
 
     /// Returns its headers, including those in the query of a signed URL.

@@ -1,6 +1,6 @@
 //! Computes the digests of a body except MD5: CRC64NVME, and any that the request asks for.
 //!
-//! Not here: MD5 (`access::shared_md5`), which digests a request asks for (`protocol::checksum`),
+//! Not here: MD5 (`limits::shared_md5`), which digests a request asks for (`protocol::checksum`),
 //! CRCs of chunks (client).
 
 use crc_fast::{CrcAlgorithm, Digest as Crc};

@@ -28,8 +28,8 @@ use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 
 use crate::access::authentication::Caller;
-use crate::access::budget::guarded;
 use crate::access::request::RequestContext;
+use crate::limits::budget::guarded;
 use crate::protocol::checksum;
 use crate::protocol::error::S3Error;
 

@@ -31,14 +31,14 @@ use wire::om::{CheckQuota, DataKey};
 use wire::segments::stored_bytes;
 use wire::status::Failure;
 
-use crate::access::budget::Grant;
 use crate::access::permission::Bucket;
 use crate::access::request::RequestContext;
-use crate::access::shared_md5::BodyMd5;
 use crate::body::digest::{DigestPlan, DigestValues, Digests};
 use crate::body::encryption::Encryptor;
 use crate::body::object_reader::ObjectReader;
 use crate::body::request_body::{RequestBody, Source, signed_hash};
+use crate::limits::budget::Grant;
+use crate::limits::shared_md5::BodyMd5;
 use crate::protocol::checksum::{Claims, check_checksum};
 use crate::protocol::error::S3Error;
 

@@ -18,8 +18,9 @@ use wire::om::{
 
 use crate::access::documents::LOGGING;
 use crate::access::permission::{Bucket, Interrupted, JudgedObject};
-use crate::access::request::{DeletedKey, RequestContext, detached};
+use crate::access::request::{RequestContext, detached};
 use crate::body::request_body::{Source, read_whole};
+use crate::logs::bucket_log::DeletedKey;
 use crate::object::version::{self, VERSION_ID};
 use crate::protocol::checksum::Claims;
 use crate::protocol::conditions::{NEVER, if_match};
@@ -150,7 +151,7 @@ pub(crate) async fn delete_objects(context: &Arc<RequestContext>, body: Source) 
             outcome: None,
         });
         let asked: Vec<DeletedKey> = asked.collect();
-        let reserved = context.reserve_log_lines(&asked).await?;
+        let reserved = context.gateway.bucket_logs.reserve(&context.payer(), &asked).await?;
         context.found(|log| (log.deleted, log.reserved) = (asked, Some(reserved)));
     }
     let mut outcomes: Vec<Deleted> = Vec::with_capacity(wanted.len());

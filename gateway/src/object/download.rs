@@ -28,11 +28,11 @@ use tokio::time::{Instant, timeout};
 use wire::limits::CHUNK_BYTES;
 use wire::status::{Failure, Status};
 
-use crate::access::budget::{Grant, UNCHARGED_BYTES, guarded};
 use crate::access::gateway::Gateway;
-use crate::access::payer::Payer;
 use crate::access::request::RequestContext;
 use crate::body::object_reader::ObjectReader;
+use crate::limits::budget::{Grant, UNCHARGED_BYTES, guarded};
+use crate::limits::payer::Payer;
 use crate::protocol::error::S3Error;
 use crate::protocol::response::ResponseBody;
 

@@ -5,7 +5,7 @@
 //! AVX2, sixteen with AVX-512, four elsewhere. All of them together take as long as one message
 //! alone.
 //!
-//! Not here: which messages are hashed together (`gateway::access::shared_md5`).
+//! Not here: which messages are hashed together (`gateway::limits::shared_md5`).
 
 mod compress;
 

@@ -16,8 +16,8 @@ use crate::access::gateway::Gateway;
 use crate::access::rules::POLICY;
 use crate::config::GatewayConfig;
 use crate::routes::every_row;
-use crate::testing::om::TestOm;
-use crate::testing::{ALT, Call, Signing, gateway_with};
+use crate::tests::harness::om::TestOm;
+use crate::tests::harness::{ALT, Call, Signing, gateway_with};
 
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const EVERYBODY: &str = "uri=\"http://acs.amazonaws.com/groups/global/AllUsers\"";

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use client::http::Standing;
 use parking_lot::Mutex;
 
-use crate::access::budget::{Budget, Grant};
-use crate::access::payer::Payer;
+use crate::limits::budget::{Budget, Grant};
+use crate::limits::payer::Payer;
 use crate::protocol::error::S3Error;
 
 /// A connection's place among those of the port.
@@ -32,7 +32,7 @@ impl ConnectionSlot {
     }
 
     /// Charges the connection to the payer of its current request. The error closes the connection.
-    pub(super) fn charge(&self, payer: &Payer) -> Result<(), S3Error> {
+    pub(crate) fn charge(&self, payer: &Payer) -> Result<(), S3Error> {
         let mut grant = self.grant.lock();
         let is_charged = grant.as_ref().is_some_and(|grant| grant.is_of(payer));
         if is_charged || (payer.is_stranger() && self.standing.is_some()) {

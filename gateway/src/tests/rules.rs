@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use crate::access::gateway::Gateway;
 use crate::config::GatewayConfig;
-use crate::testing::om::TestOm;
-use crate::testing::{Answer, Call, gateway, gateway_with};
+use crate::tests::harness::om::TestOm;
+use crate::tests::harness::{Answer, Call, gateway, gateway_with};
 
 const ALL_USERS: &str = r#"uri="http://acs.amazonaws.com/groups/global/AllUsers""#;
 const OWNERSHIP: &str = "x-amz-object-ownership";

@@ -26,14 +26,14 @@ use http::header::{HOST, REFERER, USER_AGENT};
 use tokio_util::sync::CancellationToken;
 use wire::om::{BucketInfo, Permission, UserName};
 
-use crate::access::bucket_logs::{LARGE_BYTES, Lines, LogName};
-use crate::access::budget::{Budget, Grant};
 use crate::access::documents::LOGGING;
 use crate::access::gateway::Gateway;
-use crate::access::payer::Payer;
 use crate::access::request::RequestContext;
 use crate::body::request_body::Source;
 use crate::bucket::config::logging::{open_target, present};
+use crate::limits::budget::{Budget, Grant};
+use crate::limits::payer::Payer;
+use crate::logs::bucket_log::{LARGE_BYTES, Lines, LogName};
 use crate::object::put::store_object;
 use crate::protocol::acl::{Draft, Named};
 use crate::protocol::error::S3Error;

@@ -1,5 +1,4 @@
-//! The lines of buckets' access logs that wait for their delivery, and the request that delivers
-//! them.
+//! The lines of buckets' access logs that wait for their delivery.
 //!
 //! A request never waits for its line. If there is no room, the line is dropped and counted. Lines
 //! use the memory of the logged bucket's owner until they are delivered, so an owner whose lines
@@ -10,34 +9,26 @@
 //! take no room from the lines of other requests.
 //!
 //! Not here: what a line says (`protocol::log_record`), when and where lines are delivered
-//! (`bucket_log`).
+//! (`log_delivery`).
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
-use auth::{Action, LoggedBucket};
-use http::header::{CONTENT_TYPE, HeaderValue};
-use http::{HeaderMap, Method, Request};
+use http::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wire::clock::UnixMs;
 use wire::ids::BucketId;
-use wire::names::{BucketName, KeyName};
+use wire::names::BucketName;
 use wire::om::BucketInfo;
 
-use crate::access::authentication::Caller;
-use crate::access::budget::{Budget, Grant};
-use crate::access::gateway::Gateway;
-use crate::access::operation::{Ask, Operation};
-use crate::access::request::{Connection, DeletedKey, RequestContext};
+use crate::limits::budget::{Budget, Grant};
+use crate::limits::payer::Payer;
 use crate::metrics;
 use crate::protocol::error::S3Error;
 use crate::protocol::log_record::Record;
-use crate::protocol::query::Query;
-use crate::protocol::target::Target;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// The size in bytes from which lines are delivered at once.
@@ -49,12 +40,17 @@ const BYTES_MAX: usize = 16 << 20;
 /// Maximum size in bytes of all reservations. The largest one has 4.5 MiB.
 const RESERVED_BYTES_MAX: usize = 16 << 20;
 
-/// Writes a log. The authorizer is asked whether the target's rules permit it to the service that
-/// delivers logs.
-static DELIVERY: Operation = Operation::plain("DeliverAccessLog", &[Ask::of(Action::PutObject)]);
-
 /// A bucket and the day (UTC) of the requests. AWS never puts requests of two days into one log.
 pub(crate) type LogName = (BucketId, UnixMs);
+
+/// What became of a key in a list.
+#[derive(Debug)]
+pub(crate) struct DeletedKey {
+    pub(crate) key: String,
+    pub(crate) version_id: Option<String>,
+    /// The status and S3's code of the error. None if the request ended before they were known.
+    pub(crate) outcome: Option<(StatusCode, Option<&'static str>)>,
+}
 
 /// Lines of one bucket and day.
 pub(crate) struct Lines {
@@ -143,6 +139,18 @@ impl BucketLogs {
         }
     }
 
+    /// Reserves memory for a line about each of these keys. Fails with SlowDown after a long wait.
+    pub(crate) async fn reserve(
+        &self,
+        payer: &Payer,
+        keys: &[DeletedKey],
+    ) -> Result<Grant, S3Error> {
+        let bytes = keys.iter().map(|deleted| Record::key_line_bytes_max(&deleted.key)).sum();
+        self.reservations.reserve(payer, bytes, bytes).await.map_err(|_| {
+            S3Error::slow_down("the bucket's access log cannot be written fast enough")
+        })
+    }
+
     /// Adds lines for which memory was reserved.
     pub(crate) fn add_reserved(
         &self,
@@ -217,58 +225,6 @@ impl BucketLogs {
     /// Takes lines out to deliver them.
     pub(crate) fn take(&self, name: LogName) -> Option<Lines> {
         self.waiting.lock().remove(&name)
-    }
-}
-
-impl RequestContext {
-    /// Reserves memory for a line about each of these keys. Fails with SlowDown after a long wait.
-    pub(crate) async fn reserve_log_lines(&self, keys: &[DeletedKey]) -> Result<Grant, S3Error> {
-        let bytes = keys.iter().map(|deleted| Record::key_line_bytes_max(&deleted.key)).sum();
-        let reserved =
-            self.gateway.bucket_logs.reservations.reserve(&self.payer(), bytes, bytes).await;
-        reserved.map_err(|_| {
-            S3Error::slow_down("the bucket's access log cannot be written fast enough")
-        })
-    }
-
-    /// Returns the request that writes a log of the bucket `source`. It is permitted by the rules
-    /// of the target, as on AWS.
-    pub(crate) fn delivery(
-        gateway: &Arc<Gateway>,
-        source: &BucketInfo,
-        target: &BucketName,
-        key: KeyName,
-    ) -> Arc<Self> {
-        let (mut parts, ()) = Request::new(()).into_parts();
-        parts.method = Method::PUT;
-        let mut headers = HeaderMap::new();
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-        let source = LoggedBucket {
-            name: source.source_name().as_str().to_owned(),
-            owner: source.owner.id.0.clone(),
-        };
-        Arc::new(Self {
-            gateway: gateway.clone(),
-            received_ms: wire::clock::now_ms(),
-            // Many policies refuse requests without TLS. This one does not leave the cluster.
-            connection: Connection { is_secure: true, ..Connection::default() },
-            operation: &DELIVERY,
-            parts,
-            merged_headers: Some(headers),
-            query: Query::default(),
-            target: Target {
-                bucket: Some(target.as_str().to_owned()),
-                key: Some(key),
-                is_virtual_host: false,
-            },
-            bucket_name: Some(target.clone()),
-            caller: Caller::LogDelivery(source),
-            arguments: Default::default(),
-            resolved: Default::default(),
-            findings: Arc::default(),
-            witness: AtomicU64::new(0),
-            version_witness: AtomicU64::new(0),
-        })
     }
 }
 

@@ -15,7 +15,7 @@ use crate::access::gateway::Gateway;
 use crate::body::request_body::Source;
 use crate::config::GatewayConfig;
 use crate::dispatch;
-use crate::testing::om::TestOm;
+use crate::tests::harness::om::TestOm;
 
 /// The access key of the first user. The secret of every access key is `secret-of-` followed by the
 /// key.
@@ -41,6 +41,22 @@ pub(crate) async fn gateway_over(om: &Arc<TestOm>, config: GatewayConfig) -> Arc
 /// Like [`gateway_with`], with the default configuration.
 pub(crate) async fn gateway() -> (Arc<Gateway>, Arc<TestOm>) {
     gateway_with(GatewayConfig::default()).await
+}
+
+pub(crate) async fn verdict(gateway: &Arc<Gateway>, method: &str, uri: &str) -> String {
+    Call::new(method, uri).send(gateway).await.verdict()
+}
+
+pub(crate) async fn with_bucket() -> (Arc<Gateway>, Arc<TestOm>) {
+    let (gateway, om) = gateway().await;
+    assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
+    om.take_calls();
+    (gateway, om)
+}
+
+pub(crate) fn put<'a>(uri: &'a str, body: &'a [u8]) -> Call<'a> {
+    let length = if body.is_empty() { "0" } else { "5" };
+    Call::new("PUT", uri).body(body).header("content-length", length)
 }
 
 /// An answer that has been read to its end.

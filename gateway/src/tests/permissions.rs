@@ -12,8 +12,8 @@ use wire::om::{Authority, DeleteKeys, Judged, LookupKey, Rejection, WriteConditi
 use crate::access::gateway::Gateway;
 use crate::access::rules::{ACL, BLOCK_OF_NEW, OWNERSHIP, POLICY, PUBLIC_ACCESS_BLOCK};
 use crate::routes::every_permission;
-use crate::testing::om::TestOm;
-use crate::testing::{ALT, Call, Signing, gateway, gateway_over};
+use crate::tests::harness::om::TestOm;
+use crate::tests::harness::{ALT, Call, Signing, gateway, gateway_over};
 
 /// Everything in the bucket.
 fn resources() -> Value {

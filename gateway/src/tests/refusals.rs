@@ -12,8 +12,8 @@ use wire::names::{BucketName, KeyName};
 
 use crate::access::gateway::Gateway;
 use crate::access::rules::{POLICY, PUBLIC_ACCESS_BLOCK};
-use crate::testing::om::TestOm;
-use crate::testing::{ALT, Answer, Call, Signing, gateway};
+use crate::tests::harness::om::TestOm;
+use crate::tests::harness::{ALT, Answer, Call, Signing, gateway};
 
 const RULES: &[u8] = br#"{"Statement": [
     {"Effect": "Allow", "Principal": {"AWS": "alt-id"}, "Action": "s3:*Object", "Resource": "arn:aws:s3:::bucket/*"},

@@ -24,14 +24,14 @@ const GROUPS: u64 = 64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Payer {
     /// The id of the user who signed the request. Empty for strangers.
-    pub(super) user: String,
+    pub(crate) user: String,
     /// The group of a link, form or stranger. None if the user sent the request.
-    pub(super) group: Option<u8>,
+    pub(crate) group: Option<u8>,
 }
 
 impl Payer {
     /// Returns the payer of a request for `path` that `user` signed and that came from `address`.
-    pub(super) fn signed(user: &str, scheme: Scheme, path: &str, address: Option<IpAddr>) -> Self {
+    pub(crate) fn signed(user: &str, scheme: Scheme, path: &str, address: Option<IpAddr>) -> Self {
         if matches!(scheme, Scheme::QueryV4 | Scheme::QueryV2) {
             // A signature is valid for every spelling of its path.
             Self::in_group(user, percent_encoding::percent_decode_str(path).collect::<Vec<u8>>())
@@ -64,7 +64,7 @@ impl Payer {
         Self { user: self.user.clone(), group: self.group.map(|_| 0) }
     }
 
-    pub(super) fn is_stranger(&self) -> bool {
+    pub(crate) fn is_stranger(&self) -> bool {
         self.user.is_empty()
     }
 }

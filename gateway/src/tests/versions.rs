@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::access::gateway::Gateway;
-use crate::testing::{Answer, Call, gateway, gateway_over};
+use crate::tests::harness::{Answer, Call, gateway, gateway_over};
 
 const ENABLED: &[u8] =
     b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::access::payer::Payer;
+use crate::limits::payer::Payer;
 use crate::protocol::error::S3Error;
 
 /// How long a request waits for memory before it fails with SlowDown.
@@ -242,7 +242,7 @@ pub(crate) fn guarded(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
 
 impl Grant {
     /// Whether `payer` is charged for this grant.
-    pub(super) fn is_of(&self, payer: &Payer) -> bool {
+    pub(crate) fn is_of(&self, payer: &Payer) -> bool {
         self.group == payer.group && self.user == payer.user
     }
 

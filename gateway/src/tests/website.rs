@@ -9,8 +9,8 @@ use wire::message_pack;
 
 use crate::access::gateway::Gateway;
 use crate::access::rules::{POLICY, PUBLIC_ACCESS_BLOCK};
-use crate::testing::om::TestOm;
-use crate::testing::{Answer, Call, gateway};
+use crate::tests::harness::om::TestOm;
+use crate::tests::harness::{Answer, Call, gateway};
 
 const WEBSITE: &str = "bucket.s3-website.localhost:9000";
 

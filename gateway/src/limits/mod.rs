@@ -1,0 +1,9 @@
+//! Divides memory, connections and the threads for MD5 among requests, so that nobody can take all
+//! of them. docs/design/0021 lists each limit.
+//!
+//! Not here: what a caller is permitted to do (`access`).
+
+pub(crate) mod budget;
+pub(crate) mod connection_slot;
+pub(crate) mod payer;
+pub(crate) mod shared_md5;

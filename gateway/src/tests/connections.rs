@@ -1,0 +1,218 @@
+//! Tests of HTTP connections over real sockets.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::CONNECTION;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
+
+use crate::access::gateway::Gateway;
+use crate::config::GatewayConfig;
+use crate::tests::harness::{Call, gateway_with, put, verdict, with_bucket};
+
+/// Starts a gateway that listens on a socket.
+async fn served() -> (std::net::SocketAddr, CancellationToken, tokio::task::JoinHandle<()>) {
+    served_with(GatewayConfig::default()).await
+}
+
+async fn served_with(
+    config: GatewayConfig,
+) -> (std::net::SocketAddr, CancellationToken, tokio::task::JoinHandle<()>) {
+    let (gateway, _) = gateway_with(config).await;
+    assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
+    serve(&gateway).await
+}
+
+async fn serve(
+    gateway: &Arc<Gateway>,
+) -> (std::net::SocketAddr, CancellationToken, tokio::task::JoinHandle<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let shutdown = CancellationToken::new();
+    let serving = gateway.clone().serve(listener, None, shutdown.clone());
+    (address, shutdown, tokio::spawn(async move { serving.await.unwrap() }))
+}
+
+/// Reads until `end` has been seen or the connection ends.
+async fn read_until(stream: &mut TcpStream, end: &str) -> String {
+    let mut seen = Vec::new();
+    let mut buffer = [0; 4096];
+    while !String::from_utf8_lossy(&seen).contains(end) {
+        match tokio::time::timeout(Duration::from_secs(20), stream.read(&mut buffer)).await.unwrap()
+        {
+            Ok(0) | Err(_) => break,
+            Ok(count) => seen.extend_from_slice(&buffer[..count]),
+        }
+    }
+    String::from_utf8(seen).unwrap()
+}
+
+#[tokio::test]
+async fn refused_expectation_gets_no_100_and_a_close() {
+    let (address, shutdown, served) = served().await;
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let request =
+        Call::new("PUT", "/absent?acl").header("expect", "100-continue").body(b"0123456789").wire();
+    let head = &request[..request.len() - 10];
+    stream.write_all(head).await.unwrap();
+    let answer = read_until(&mut stream, "</Error>").await;
+    assert!(answer.starts_with("HTTP/1.1 404 "), "{answer}");
+    assert!(answer.to_lowercase().contains(&format!("{CONNECTION}: close")), "{answer}");
+    assert_eq!(read_until(&mut stream, "never").await, "");
+    shutdown.cancel();
+    served.await.unwrap();
+}
+
+#[tokio::test]
+async fn body_that_would_pass_a_quota_is_refused_before_it_is_read() {
+    let (gateway, om) = with_bucket().await;
+    om.bound_bucket("bucket").await;
+    let (address, shutdown, served) = serve(&gateway).await;
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let body = vec![b'x'; 2_000_000];
+    let request =
+        Call::new("PUT", "/bucket/key").header("expect", "100-continue").body(&body).wire();
+    stream.write_all(&request[..request.len() - body.len()]).await.unwrap();
+    let answer = read_until(&mut stream, "</Error>").await;
+    assert!(answer.starts_with("HTTP/1.1 403 ") && answer.contains("QuotaExceeded"), "{answer}");
+    let calls = om.take_calls();
+    assert!(calls.contains(&"CheckQuota") && !calls.contains(&"TakeLoan"), "{calls:?}");
+    // For a short body only the commit checks the quota.
+    put("/bucket/key", b"bytes").send(&gateway).await;
+    assert!(!om.take_calls().contains(&"CheckQuota"));
+    shutdown.cancel();
+    served.await.unwrap();
+}
+
+#[tokio::test]
+async fn connection_survives_a_refused_body() {
+    let (address, shutdown, served) = served().await;
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let body = vec![b'x'; 300_000];
+    let request = Call::new("PUT", "/absent?acl").body(&body).wire();
+    stream.write_all(&request).await.unwrap();
+    assert!(read_until(&mut stream, "</Error>").await.contains("NoSuchBucket"));
+    stream.write_all(&Call::new("GET", "/bucket?location").wire()).await.unwrap();
+    assert!(read_until(&mut stream, "LocationConstraint>").await.starts_with("HTTP/1.1 200 "));
+    shutdown.cancel();
+    served.await.unwrap();
+}
+
+#[tokio::test]
+async fn shutdown_closes_idle_connections_and_refuses_new_ones() {
+    let (address, shutdown, served) = served().await;
+    let mut idle = TcpStream::connect(address).await.unwrap();
+    idle.write_all(&Call::new("GET", "/bucket?location").wire()).await.unwrap();
+    assert!(!read_until(&mut idle, "LocationConstraint>").await.is_empty());
+    shutdown.cancel();
+    served.await.unwrap();
+    assert_eq!(read_until(&mut idle, "never").await, "");
+    assert!(TcpStream::connect(address).await.is_err());
+}
+
+/// Timeouts that are short enough for a test.
+fn impatient() -> GatewayConfig {
+    GatewayConfig {
+        header_timeout: Duration::from_millis(100),
+        idle_timeout: Duration::from_millis(100),
+        body_rate_window: Duration::from_millis(200),
+        ..GatewayConfig::default()
+    }
+}
+
+#[tokio::test]
+async fn slow_heads_idle_connections_and_slow_bodies_are_ended() {
+    let (address, shutdown, served) = served_with(impatient()).await;
+    let mut silent = TcpStream::connect(address).await.unwrap();
+    assert_eq!(read_until(&mut silent, "never").await, "");
+    let mut slow = TcpStream::connect(address).await.unwrap();
+    slow.write_all(b"GET / HTTP/1.1\r\nHost:").await.unwrap();
+    assert_eq!(read_until(&mut slow, "never").await, "");
+    let mut stuck = TcpStream::connect(address).await.unwrap();
+    let request = Call::new("PUT", "/new-bucket").body(&[b'x'; 1000]).wire();
+    stuck.write_all(&request[..request.len() - 900]).await.unwrap();
+    let answer = read_until(&mut stuck, "</Error>").await;
+    assert!(answer.starts_with("HTTP/1.1 400 ") && answer.contains("RequestTimeout"), "{answer}");
+    shutdown.cancel();
+    served.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_connection_too_many_is_told_so() {
+    // A proxy's connections are never closed to make room.
+    let trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    let config = GatewayConfig { connections_max: 2, trusted_proxies, ..GatewayConfig::default() };
+    let (address, shutdown, served) = served_with(config).await;
+    let _kept =
+        [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
+    let mut third = TcpStream::connect(address).await.unwrap();
+    let answer = read_until(&mut third, "</Error>").await;
+    assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("SlowDown"), "{answer}");
+    shutdown.cancel();
+    served.await.unwrap();
+}
+
+/// Sends a signed request and waits for its answer.
+async fn ask(stream: &mut TcpStream) {
+    stream.write_all(&Call::new("GET", "/bucket?location").wire()).await.unwrap();
+    assert!(read_until(stream, "LocationConstraint>").await.starts_with("HTTP/1.1 200 "));
+}
+
+#[tokio::test]
+async fn connections_that_sign_nothing_make_room_for_others() {
+    // Each address may have two of the sixteen connections without a signed request.
+    let config = GatewayConfig { connections_max: 16, ..GatewayConfig::default() };
+    let (address, shutdown, served) = served_with(config).await;
+    let mut signed = Vec::new();
+    for _ in 0..4 {
+        signed.push(TcpStream::connect(address).await.unwrap());
+        ask(signed.last_mut().unwrap()).await;
+    }
+    let mut silent = TcpStream::connect(address).await.unwrap();
+    let mut unsigned = TcpStream::connect(address).await.unwrap();
+    unsigned.write_all(b"GET / HTTP/1.1\r\nHost: s3\r\n\r\n").await.unwrap();
+    assert!(read_until(&mut unsigned, "</Error>").await.starts_with("HTTP/1.1 403 "));
+    let mut next = TcpStream::connect(address).await.unwrap();
+    assert_eq!(read_until(&mut silent, "never").await, "", "the oldest goes");
+    let mut last = TcpStream::connect(address).await.unwrap();
+    assert_eq!(read_until(&mut unsigned, "never").await, "", "a refused request is no proof");
+    for stream in signed.iter_mut().chain([&mut next, &mut last]) {
+        ask(stream).await;
+    }
+    shutdown.cancel();
+    served.await.unwrap();
+}
+
+#[tokio::test]
+async fn users_behind_a_proxy_are_not_one_address() {
+    let trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    let config = GatewayConfig { connections_max: 16, trusted_proxies, ..GatewayConfig::default() };
+    let (address, shutdown, served) = served_with(config).await;
+    let mut silent = Vec::new();
+    for _ in 0..10 {
+        silent.push(TcpStream::connect(address).await.unwrap());
+    }
+    for stream in &mut silent {
+        ask(stream).await;
+    }
+    shutdown.cancel();
+    served.await.unwrap();
+}
+
+#[tokio::test]
+async fn metadata_may_be_many_short_headers() {
+    let (gateway, om) = with_bucket().await;
+    let (address, shutdown, served) = serve(&gateway).await;
+    let names: Vec<String> = (0..500).map(|number| format!("x-amz-meta-{number:03}")).collect();
+    let mut call = Call::new("PUT", "/bucket/key");
+    call.headers.extend(names.iter().map(|name| (name.as_str(), "v")));
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(&call.wire()).await.unwrap();
+    let answer = read_until(&mut stream, "\r\n\r\n").await;
+    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+    assert_eq!(om.take_commits()[0].attributes.user_metadata.len(), 500);
+    shutdown.cancel();
+    served.await.unwrap();
+}

@@ -1,0 +1,77 @@
+//! Tests of error responses.
+
+use wire::status::Status;
+
+use crate::tests::harness::{Call, gateway, put, verdict, with_bucket};
+
+#[tokio::test]
+async fn unbuilt_things_are_refused_by_name() {
+    let (gateway, om) = with_bucket().await;
+    for (method, uri, name) in [
+        ("PUT", "/bucket?replication", "PutBucketReplication"),
+        ("POST", "/bucket/key?restore", "RestoreObject"),
+        ("PUT", "/bucket?new-thing", "new-thing"),
+    ] {
+        let answer = Call::new(method, uri).send(&gateway).await;
+        assert_eq!(answer.verdict(), "501 NotImplemented", "{method} {uri}");
+        assert!(answer.element("Message").unwrap().contains(name), "{}", answer.body);
+    }
+    let answer = Call::new("PUT", "/another").header("x-amz-mfa", "x").send(&gateway).await;
+    assert_eq!(answer.verdict(), "501 NotImplemented");
+    om.take_calls();
+    assert_eq!(verdict(&gateway, "HEAD", "/another").await, "404");
+    for (uri, expected) in [
+        ("/bucket?versioning", "200"),
+        ("/bucket?requestPayment", "200"),
+        ("/bucket?policy", "404 NoSuchBucketPolicy"),
+        ("/bucket?tagging", "404 NoSuchTagSet"),
+        ("/bucket?object-lock", "404 ObjectLockConfigurationNotFoundError"),
+        ("/bucket/absent?tagging", "404 NoSuchKey"),
+        ("/absent?policy", "404 NoSuchBucket"),
+    ] {
+        assert_eq!(verdict(&gateway, "GET", uri).await, expected, "{uri}");
+    }
+}
+
+#[tokio::test]
+async fn errors_carry_the_request_id_of_their_header() {
+    let (gateway, _) = gateway().await;
+    let answer = Call::new("GET", "/absent/k%3C").send(&gateway).await;
+    assert_eq!(answer.element("RequestId"), answer.headers["x-amz-request-id"].to_str().ok());
+    assert_eq!(answer.element("Resource"), Some("/absent/k%3C"));
+    assert!(answer.headers.contains_key("x-amz-id-2") && answer.headers["server"] == "ferrozone");
+}
+
+#[tokio::test]
+async fn state_that_passes_is_never_an_internal_error() {
+    let (gateway, om) = gateway().await;
+    assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
+    for (status, code) in [
+        (Status::Retry, "503 SlowDown"),
+        (Status::NotLeader, "503 ServiceUnavailable"),
+        (Status::Unknown, "503 ServiceUnavailable"),
+        (Status::DiskFull, "503 ServiceUnavailable"),
+        (Status::Refused, "503 SlowDown"),
+    ] {
+        om.fail(Some(status));
+        for call in [
+            put("/bucket/key", b"bytes"),
+            Call::new("GET", "/bucket/key"),
+            Call::new("DELETE", "/bucket/key"),
+            Call::new("GET", "/bucket?list-type=2"),
+            Call::new("POST", "/bucket/key?uploads"),
+            Call::new("PUT", "/other"),
+        ] {
+            let answer = call.send(&gateway).await;
+            assert_eq!(answer.verdict(), code, "{} {}", call.method, call.uri);
+            assert_eq!(answer.headers["retry-after"], "1");
+            assert!(!answer.body.contains("/var"), "{}", answer.body);
+        }
+    }
+    // Without datanodes, OM cannot lend block ids but answers everything else.
+    om.fail(None);
+    om.lends_nothing();
+    let answer = put("/bucket/key", b"bytes").send(&gateway).await;
+    assert_eq!(answer.verdict(), "503 SlowDown");
+    assert_eq!(put("/bucket/empty", b"").send(&gateway).await.verdict(), "200");
+}

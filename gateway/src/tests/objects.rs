@@ -1,0 +1,249 @@
+//! Tests of writing, reading, copying and deleting objects.
+
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use wire::block::Replication;
+use wire::limits::BUCKET_CURRENT;
+
+use crate::config::GatewayConfig;
+use crate::tests::harness::{Call, gateway, gateway_with, put, verdict, with_bucket};
+
+#[tokio::test]
+async fn many_keys_are_deleted_each_for_itself() {
+    let (gateway, om) = with_bucket().await;
+    let mut body = "<Delete>".to_owned();
+    for n in 0..150 {
+        om.put_key("bucket", &format!("k{n:03}")).await;
+        body += &format!("<Object><Key>k{n:03}</Key></Object>");
+    }
+    body += "<Object><Key>gone</Key><VersionId>null</VersionId></Object><Object><Key>k</Key>\
+             <VersionId>7</VersionId></Object>";
+    body += "<Object><Key>no</Key><ETag>x</ETag></Object></Delete>";
+    let md5 = {
+        use base64::Engine;
+        use md5::{Digest, Md5};
+        base64::engine::general_purpose::STANDARD.encode(Md5::digest(&body))
+    };
+    let call = || Call::new("POST", "/bucket?delete").body(body.as_bytes());
+    assert_eq!(call().send(&gateway).await.verdict(), "400 InvalidRequest");
+    let wrong = call().header("content-md5", "1B2M2Y8AsgTpgAmY7PhCfg==").send(&gateway).await;
+    assert_eq!(wrong.verdict(), "400 BadDigest");
+    let answer = call().header("content-md5", &md5).send(&gateway).await;
+    assert_eq!(answer.status.as_u16(), 200);
+    assert_eq!(answer.elements("Deleted").len(), 151);
+    assert_eq!(answer.elements("Code"), ["NoSuchVersion", "NoSuchKey"]);
+    assert_eq!(verdict(&gateway, "DELETE", "/bucket").await, "204");
+}
+
+#[tokio::test]
+async fn another_replication_holds_for_new_keys_once_it_is_named() {
+    let (gateway, om) = gateway().await;
+    assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
+    assert_eq!(put("/bucket/key", b"").send(&gateway).await.verdict(), "200");
+    om.set_replication("bucket", Replication::Three).await;
+    // The operator's command waits this long before it reports that the change is in force.
+    tokio::time::sleep(BUCKET_CURRENT).await;
+    om.take_calls();
+    om.take_commits();
+    for key in ["/bucket/key", "/bucket/other"] {
+        assert_eq!(put(key, b"").send(&gateway).await.verdict(), "200");
+        assert_eq!(om.take_commits()[0].replication, Replication::Three);
+    }
+    assert_eq!(om.take_calls()[0], "GetBucket");
+}
+
+#[tokio::test]
+async fn storage_class_chooses_the_replication() {
+    let (gateway, om) = gateway().await;
+    assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
+    for (bucket, class, replication) in [
+        (Replication::One, None, Replication::One),
+        (Replication::Three, None, Replication::Three),
+        (Replication::Three, Some("STANDARD"), Replication::Three),
+        (Replication::Three, Some("REDUCED_REDUNDANCY"), Replication::One),
+        (Replication::One, Some("REDUCED_REDUNDANCY"), Replication::One),
+        (Replication::Three, Some("STANDARD_IA"), Replication::Three),
+        (Replication::Three, Some("ONEZONE_IA"), Replication::Three),
+    ] {
+        // The gateway's cache is outdated now. It learns of the change from the look-up or from the
+        // commit.
+        om.set_replication("bucket", bucket).await;
+        assert_eq!(verdict(&gateway, "HEAD", "/bucket").await, "200");
+        let mut call = put("/bucket/key", b"");
+        if let Some(class) = class {
+            call = call.header("x-amz-storage-class", class);
+        }
+        assert_eq!(call.send(&gateway).await.verdict(), "200");
+        assert_eq!(om.take_commits()[0].replication, replication, "{bucket:?} {class:?}");
+
+        let shown = class.filter(|class| *class != "STANDARD");
+        let head = Call::new("HEAD", "/bucket/key").send(&gateway).await;
+        assert_eq!(
+            head.headers.get("x-amz-storage-class").map(|value| value.to_str().unwrap()),
+            shown
+        );
+        let list = Call::new("GET", "/bucket?list-type=2").send(&gateway).await;
+        assert_eq!(list.element("StorageClass"), Some(class.unwrap_or("STANDARD")));
+    }
+}
+
+#[tokio::test]
+async fn witness_is_told_only_where_it_is_configured() {
+    for witness in [false, true] {
+        let (gateway, _) =
+            gateway_with(GatewayConfig { witness, ..GatewayConfig::default() }).await;
+        assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
+        let mut last = 0;
+        for (method, uri, status, is_write) in [
+            ("PUT", "/bucket/key", 200, true),
+            ("HEAD", "/bucket/key", 200, false),
+            ("PUT", "/bucket/key", 200, true),
+            ("GET", "/bucket?list-type=2", 200, false),
+            ("GET", "/bucket/nothing", 404, false),
+            ("DELETE", "/bucket/key", 204, true),
+            ("GET", "/bucket/key", 404, false),
+        ] {
+            let call = if method == "PUT" { put(uri, b"") } else { Call::new(method, uri) };
+            let answer = call.send(&gateway).await;
+            assert_eq!(answer.status.as_u16(), status, "{method} {uri}");
+            let shown =
+                answer.headers.get("x-ferrozone-witness").map(|value| value.to_str().unwrap());
+            assert_eq!(shown.is_some(), witness, "{method} {uri}");
+            // Each write has its own index, and a later read has at least the same one.
+            let index = shown.map_or(0, |text| text.parse().unwrap());
+            assert!(
+                index > last || index == last && !(is_write && witness),
+                "{method} {uri}: {index} after {last}"
+            );
+            last = index;
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_end_of_an_empty_object_is_empty() {
+    let (gateway, _) = with_bucket().await;
+    assert_eq!(put("/bucket/empty", b"").send(&gateway).await.verdict(), "200");
+    for method in ["GET", "HEAD"] {
+        let ask = |range| Call::new(method, "/bucket/empty").header("range", range);
+        let answer = ask("bytes=-1").send(&gateway).await;
+        assert_eq!((answer.status.as_u16(), answer.body.as_str()), (200, ""), "{method}");
+        assert_eq!(answer.headers["content-length"], "0");
+        assert!(!answer.headers.contains_key("content-range"));
+        for range in ["bytes=0-", "bytes=-0"] {
+            assert_eq!(ask(range).send(&gateway).await.status.as_u16(), 416, "{method} {range}");
+        }
+    }
+}
+
+/// As on AWS, system headers are returned byte for byte, and user metadata as RFC 2047 encoded
+/// words.
+#[tokio::test]
+async fn text_beyond_ascii_comes_back_by_one_rule() {
+    let (gateway, _) = with_bucket().await;
+    for (text, word) in [
+        ("caf\u{e9} S3", "=?UTF-8?Q?caf=C3=A9_S3?="),
+        ("price \u{20ac}", "=?UTF-8?Q?price_=E2=82=AC?="),
+        ("=?UTF-8?B?YWJj?=", "abc"),
+        ("=?UTF-8?Q?line=0D=0Ax-a:b?=", "=?UTF-8?Q?line=0D=0Ax-a:b?="),
+    ] {
+        let call = put("/bucket/key", b"")
+            .header("content-disposition", text)
+            .header("cache-control", text)
+            .header("x-amz-meta-a", text);
+        assert_eq!(call.send(&gateway).await.verdict(), "200");
+        let head = Call::new("HEAD", "/bucket/key").send(&gateway).await;
+        assert_eq!(head.headers["content-disposition"].as_bytes(), text.as_bytes());
+        assert_eq!(head.headers["x-amz-meta-a"], word);
+        let etag = head.headers["etag"].to_str().unwrap();
+        let unchanged =
+            Call::new("GET", "/bucket/key").header("if-none-match", etag).send(&gateway).await;
+        assert_eq!(unchanged.status.as_u16(), 304);
+        assert_eq!(unchanged.headers["cache-control"].as_bytes(), text.as_bytes());
+    }
+    let asked = Call::new("GET", "/bucket/key?response-cache-control=%C3%A9").send(&gateway).await;
+    assert_eq!(asked.headers["cache-control"].as_bytes(), b"\xe9");
+    let refused =
+        Call::new("GET", "/bucket/key?response-cache-control=%E2%82%AC").send(&gateway).await;
+    assert_eq!(refused.verdict(), "400 InvalidArgument");
+}
+
+/// The location of a completed object has the scheme, host and style with which the client reached
+/// the server.
+#[tokio::test]
+async fn the_location_of_an_object_is_the_clients_address() {
+    for (proxy, forwarded, scheme) in [
+        ("127.0.0.0/8", &["https"][..], "https"),
+        ("127.0.0.0/8", &["http"], "http"),
+        ("127.0.0.0/8", &[], "http"),
+        ("127.0.0.0/8", &["https", "http"], "http"),
+        ("10.0.0.0/8", &["https"], "http"),
+    ] {
+        let trusted_proxies = vec![proxy.parse().unwrap()];
+        let (gateway, _) =
+            gateway_with(GatewayConfig { trusted_proxies, ..GatewayConfig::default() }).await;
+        assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
+        let uri = begin_upload(&gateway, "/bucket/a%20b", &[]).await;
+        let (address, shutdown, served) = serve(&gateway).await;
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let request = Call::new("POST", &uri).body(complete_body("").as_bytes()).wire();
+        // Proxies add this header after the client has signed the request.
+        let (line, rest) =
+            request.split_at(request.iter().position(|byte| *byte == b'\n').unwrap() + 1);
+        let added: String =
+            forwarded.iter().map(|scheme| format!("X-Forwarded-Proto: {scheme}\r\n")).collect();
+        stream.write_all(&[line, added.as_bytes(), rest].concat()).await.unwrap();
+        let answer = read_until(&mut stream, "</CompleteMultipartUploadResult>").await;
+        let location = format!("<Location>{scheme}://127.0.0.1:9000/bucket/a%20b</Location>");
+        assert!(answer.contains(&location), "{proxy} {forwarded:?}: {answer}");
+        shutdown.cancel();
+        served.await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn an_unversioned_bucket_knows_one_version_id() {
+    let (gateway, om) = with_bucket().await;
+    om.put_key("bucket", "key").await;
+    for version in ["garbage", "HPniJFCxqTsMuIH9KX8K8wEjNUgmABCD", ""] {
+        for (method, subresource) in
+            [("GET", ""), ("DELETE", ""), ("GET", "attributes&"), ("GET", "tagging&")]
+        {
+            let uri = format!("/bucket/key?{subresource}versionId={version}");
+            let answer = Call::new(method, &uri)
+                .header("x-amz-object-attributes", "ETag")
+                .send(&gateway)
+                .await;
+            assert_eq!(answer.verdict(), "400 InvalidArgument", "{method} {uri}");
+        }
+        let source = format!("bucket/key?versionId={version}");
+        let copy = Call::new("PUT", "/bucket/copy")
+            .header("x-amz-copy-source", &source)
+            .send(&gateway)
+            .await;
+        assert_eq!(copy.verdict(), "400 InvalidArgument", "{source}");
+    }
+    assert_eq!(verdict(&gateway, "GET", "/bucket/key?tagging&versionId=null").await, "200");
+}
+
+#[tokio::test]
+async fn a_copy_has_no_body() {
+    let (gateway, om) = with_bucket().await;
+    om.put_key("bucket", "source").await;
+    let begun = Call::new("POST", "/bucket/key?uploads").send(&gateway).await;
+    let part = format!("/bucket/key?partNumber=1&uploadId={}", begun.element("UploadId").unwrap());
+    for uri in ["/bucket/key", &part] {
+        let copy = Call::new("PUT", uri).header("x-amz-copy-source", "bucket/source");
+        om.take_calls();
+        assert_eq!(
+            copy.clone().body(b"body").send(&gateway).await.verdict(),
+            "400 InvalidRequest",
+            "{uri}"
+        );
+        assert!(
+            !om.take_calls().iter().any(|call| ["CopyKey", "CommitPart"].contains(call)),
+            "{uri}"
+        );
+        assert_eq!(copy.send(&gateway).await.verdict(), "200", "{uri}");
+    }
+}

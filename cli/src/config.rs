@@ -19,7 +19,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
-use gateway::Network;
+use gateway::TrustedProxies;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::block::Replication;
@@ -878,11 +878,9 @@ impl Config {
     }
 
     /// Returns the reverse proxies in front of the S3 port.
-    pub(crate) fn trusted_proxies(&self) -> anyhow::Result<Vec<Network>> {
-        let proxies = self.s3.trusted_proxies.iter();
-        proxies
-            .map(|text| text.parse().map_err(|why| anyhow!("s3.trusted_proxies: {why}")))
-            .collect()
+    pub(crate) fn trusted_proxies(&self) -> anyhow::Result<TrustedProxies> {
+        TrustedProxies::parse(&self.s3.trusted_proxies)
+            .map_err(|why| anyhow!("s3.trusted_proxies: {why}"))
     }
 
     /// Returns the storage classes whose objects have one replica.

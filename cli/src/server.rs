@@ -30,7 +30,7 @@ use client::http::tls::{Tls, TlsFiles};
 use client::http::{self, Sender, Throttle};
 use client::service::CallError;
 use client::session::Session;
-use gateway::{AccessLog, Gateway, GatewayConfig, KeyService, Network};
+use gateway::{AccessLog, Gateway, GatewayConfig, KeyService, TrustedProxies};
 use platform::disk::{LOST_AND_FOUND, close_to_others, make_private};
 use platform::{memory, open_files};
 use tokio::net::TcpListener;
@@ -352,10 +352,10 @@ fn scheme(tls: &Option<Arc<Tls>>) -> &'static str {
 }
 
 /// Returns who is charged if a call to the admin API has a wrong signature.
-fn sender_of(request: &axum::extract::Request, proxies: &[Network]) -> Sender {
+fn sender_of(request: &axum::extract::Request, proxies: &TrustedProxies) -> Sender {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip());
-    let proxy = peer.filter(|peer| proxies.iter().any(|proxy| proxy.contains(*peer)));
-    let forwarded = proxy.and_then(|_| gateway::client_address(request.headers(), proxies));
+    let proxy = peer.filter(|peer| proxies.contains(*peer));
+    let forwarded = proxy.and_then(|_| proxies.client_address(request.headers()));
     Sender { address: forwarded.or(peer), is_console: false }
 }
 
@@ -363,7 +363,7 @@ fn sender_of(request: &axum::extract::Request, proxies: &[Network]) -> Sender {
 /// `api` is set.
 fn late(
     api: Arc<OnceLock<axum::Router>>,
-    proxies: Vec<Network>,
+    proxies: TrustedProxies,
 ) -> impl tower::Service<
     axum::extract::Request,
     Response = axum::response::Response,

@@ -10,7 +10,7 @@ use wire::om::{BucketInfo, StorageClass};
 
 use crate::key_service::KeyService;
 use crate::logs::access_log::AccessLog;
-use crate::network::Network;
+use crate::proxies::TrustedProxies;
 
 /// The settings of the S3 port that an operator can change.
 #[derive(Debug, Clone)]
@@ -51,7 +51,7 @@ pub struct GatewayConfig {
     pub connections_max: usize,
     /// Trusted reverse proxies. All users behind a proxy share its address, so the limit of
     /// connections for each address does not apply to it.
-    pub trusted_proxies: Vec<Network>,
+    pub trusted_proxies: TrustedProxies,
     /// The limit of wrong signatures, which all ports of the process share.
     pub throttle: Arc<Throttle>,
     /// How long a client may take to send a request's head. This stops slow-loris attacks.
@@ -99,7 +99,7 @@ impl Default for GatewayConfig {
             domains: vec!["localhost".to_owned()],
             website_domains: vec!["s3-website.localhost".to_owned()],
             connections_max: 8192,
-            trusted_proxies: Vec::new(),
+            trusted_proxies: TrustedProxies::default(),
             throttle: Arc::default(),
             header_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(60),

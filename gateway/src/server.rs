@@ -24,7 +24,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -36,7 +36,6 @@ use bytes::Bytes;
 use client::http::tls::{Stream, Tls};
 use client::http::{Lobby, Sender, Standing};
 use futures_util::future::BoxFuture;
-use http::HeaderMap;
 use http::request::Parts;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
@@ -62,8 +61,8 @@ use crate::limits::budget::Budget;
 use crate::limits::connection_slot::ConnectionSlot;
 use crate::log_delivery;
 use crate::metrics;
-use crate::network::Network;
 use crate::protocol::response::{Response, ResponseBody};
+use crate::proxies::came_by_https;
 
 /// Connections without a signed request may be at most one in this many of `connections_max` ...
 const UNPROVEN_PART: usize = 2;
@@ -161,7 +160,7 @@ impl Gateway {
     }
 
     fn is_trusted(&self, peer: IpAddr) -> bool {
-        self.config.trusted_proxies.iter().any(|proxy| proxy.contains(peer))
+        self.config.trusted_proxies.contains(peer)
     }
 }
 
@@ -175,7 +174,7 @@ async fn answer(
     let peer = about.address;
     if about.is_trusted {
         about.is_secure |= came_by_https(&parts.headers);
-        about.address = client_address(&parts.headers, &gateway.config.trusted_proxies);
+        about.address = gateway.config.trusted_proxies.client_address(&parts.headers);
     }
     about.sender = Sender { address: about.address.or(peer), is_console: about.is_console };
     parts.extensions.insert(about);
@@ -344,36 +343,6 @@ fn limit_unsent(stream: &Stream, bytes: u32) {
 
 #[cfg(not(target_os = "linux"))]
 fn limit_unsent(_: &Stream, _: u32) {}
-
-/// Whether a proxy reports that its client uses HTTPS. Several values are ignored, because the
-/// client may have sent the first one itself.
-fn came_by_https(headers: &HeaderMap) -> bool {
-    let mut schemes = headers.get_all("x-forwarded-proto").iter();
-    schemes.next().is_some_and(|scheme| scheme.as_bytes().eq_ignore_ascii_case(b"https"))
-        && schemes.next().is_none()
-}
-
-/// Returns the client's address as the proxies report it. Each proxy adds the address that it was
-/// called from, so the last one that is no trusted proxy is the client's. What stands before it,
-/// the client may have sent itself. None if the proxies report nothing: then no policy can permit
-/// the request by its address.
-pub fn client_address(headers: &HeaderMap, proxies: &[Network]) -> Option<IpAddr> {
-    let values = headers.get_all("x-forwarded-for").iter().collect::<Vec<_>>();
-    let texts = values.iter().rev().flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
-    for text in texts {
-        let address = parse_address(std::str::from_utf8(text).ok()?.trim())?;
-        if !proxies.iter().any(|proxy| proxy.contains(address)) {
-            return Some(address.to_canonical());
-        }
-    }
-    None
-}
-
-/// Parses an address. Some proxies add the port, and brackets around IPv6.
-fn parse_address(text: &str) -> Option<IpAddr> {
-    let plain = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    plain.parse().ok().or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip()))
-}
 
 /// The connection is waiting for a request.
 const IDLE: u8 = 0;
@@ -618,32 +587,5 @@ mod tests {
         let text = std::str::from_utf8(TOO_MANY).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap();
         assert!(head.contains(&format!("content-length: {}", body.len())), "{}", body.len());
-    }
-
-    #[test]
-    fn the_last_address_that_is_no_proxy_is_the_clients() {
-        let proxies = ["10.0.0.0/8".parse().unwrap()];
-        for (values, address) in [
-            (&["192.0.2.7"][..], Some("192.0.2.7")),
-            (&["198.51.100.1, 192.0.2.7, 10.0.0.1"], Some("192.0.2.7")),
-            (&["198.51.100.1", "192.0.2.7", "10.0.0.1,10.0.0.2"], Some("192.0.2.7")),
-            (&["2001:db8::1"], Some("2001:db8::1")),
-            (&["::ffff:192.0.2.7"], Some("192.0.2.7")),
-            (&["192.0.2.7, unknown"], None),
-            (&["192.0.2.7:4711"], Some("192.0.2.7")),
-            (&["[2001:db8::1]"], Some("2001:db8::1")),
-            (&["[2001:db8::1]:4711"], Some("2001:db8::1")),
-            (&["unknown"], None),
-            (&["10.0.0.1"], None),
-            (&[""], None),
-            (&[], None),
-        ] {
-            let mut headers = HeaderMap::new();
-            for value in values {
-                headers.append("x-forwarded-for", value.parse().unwrap());
-            }
-            let expected = address.map(|address: &str| address.parse().unwrap());
-            assert_eq!(client_address(&headers, &proxies), expected, "{values:?}");
-        }
     }
 }

@@ -1,16 +1,15 @@
 //! Tests of HTTP connections over real sockets.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::CONNECTION;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::gateway::Gateway;
 use crate::config::GatewayConfig;
-use crate::tests::harness::{Call, gateway_with, put, verdict, with_bucket};
+use crate::proxies::TrustedProxies;
+use crate::tests::harness::{Call, gateway_with, put, read_until, serve, verdict, with_bucket};
 
 /// Starts a gateway that listens on a socket.
 async fn served() -> (std::net::SocketAddr, CancellationToken, tokio::task::JoinHandle<()>) {
@@ -23,30 +22,6 @@ async fn served_with(
     let (gateway, _) = gateway_with(config).await;
     assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");
     serve(&gateway).await
-}
-
-async fn serve(
-    gateway: &Arc<Gateway>,
-) -> (std::net::SocketAddr, CancellationToken, tokio::task::JoinHandle<()>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let shutdown = CancellationToken::new();
-    let serving = gateway.clone().serve(listener, None, shutdown.clone());
-    (address, shutdown, tokio::spawn(async move { serving.await.unwrap() }))
-}
-
-/// Reads until `end` has been seen or the connection ends.
-async fn read_until(stream: &mut TcpStream, end: &str) -> String {
-    let mut seen = Vec::new();
-    let mut buffer = [0; 4096];
-    while !String::from_utf8_lossy(&seen).contains(end) {
-        match tokio::time::timeout(Duration::from_secs(20), stream.read(&mut buffer)).await.unwrap()
-        {
-            Ok(0) | Err(_) => break,
-            Ok(count) => seen.extend_from_slice(&buffer[..count]),
-        }
-    }
-    String::from_utf8(seen).unwrap()
 }
 
 #[tokio::test]
@@ -142,7 +117,7 @@ async fn slow_heads_idle_connections_and_slow_bodies_are_ended() {
 #[tokio::test]
 async fn a_connection_too_many_is_told_so() {
     // A proxy's connections are never closed to make room.
-    let trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    let trusted_proxies = TrustedProxies::parse(&["127.0.0.0/8"]).unwrap();
     let config = GatewayConfig { connections_max: 2, trusted_proxies, ..GatewayConfig::default() };
     let (address, shutdown, served) = served_with(config).await;
     let _kept =
@@ -187,7 +162,7 @@ async fn connections_that_sign_nothing_make_room_for_others() {
 
 #[tokio::test]
 async fn users_behind_a_proxy_are_not_one_address() {
-    let trusted_proxies = vec!["127.0.0.0/8".parse().unwrap()];
+    let trusted_proxies = TrustedProxies::parse(&["127.0.0.0/8"]).unwrap();
     let config = GatewayConfig { connections_max: 16, trusted_proxies, ..GatewayConfig::default() };
     let (address, shutdown, served) = served_with(config).await;
     let mut silent = Vec::new();

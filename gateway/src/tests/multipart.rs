@@ -6,7 +6,7 @@ use crate::access::gateway::Gateway;
 use crate::tests::harness::{Call, put, verdict, with_bucket};
 
 /// Begins an upload and stores an empty part 1. Returns the URI that completes the upload.
-async fn begin_upload(
+pub(super) async fn begin_upload(
     gateway: &Arc<Gateway>,
     uri: &str,
     headers: &[(&'static str, &'static str)],
@@ -27,7 +27,7 @@ async fn begin_upload(
 
 /// Returns the body that completes an upload of one empty part. `checksum` is an XML element or
 /// empty.
-fn complete_body(checksum: &str) -> String {
+pub(super) fn complete_body(checksum: &str) -> String {
     format!(
         "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber>\
          <ETag>d41d8cd98f00b204e9800998ecf8427e</ETag>{checksum}</Part>\

@@ -6,7 +6,11 @@ use wire::block::Replication;
 use wire::limits::BUCKET_CURRENT;
 
 use crate::config::GatewayConfig;
-use crate::tests::harness::{Call, gateway, gateway_with, put, verdict, with_bucket};
+use crate::proxies::TrustedProxies;
+use crate::tests::harness::{
+    Call, gateway, gateway_with, put, read_until, serve, verdict, with_bucket,
+};
+use crate::tests::multipart::{begin_upload, complete_body};
 
 #[tokio::test]
 async fn many_keys_are_deleted_each_for_itself() {
@@ -179,7 +183,7 @@ async fn the_location_of_an_object_is_the_clients_address() {
         ("127.0.0.0/8", &["https", "http"], "http"),
         ("10.0.0.0/8", &["https"], "http"),
     ] {
-        let trusted_proxies = vec![proxy.parse().unwrap()];
+        let trusted_proxies = TrustedProxies::parse(&[proxy]).unwrap();
         let (gateway, _) =
             gateway_with(GatewayConfig { trusted_proxies, ..GatewayConfig::default() }).await;
         assert_eq!(verdict(&gateway, "PUT", "/bucket").await, "200");

@@ -3,6 +3,7 @@
 pub(crate) mod om;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use client::service::Datanodes;
@@ -10,6 +11,9 @@ use hmac::{Hmac, KeyInit, Mac};
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt;
 use sha2::{Digest, Sha256};
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
 
 use crate::access::gateway::Gateway;
 use crate::body::request_body::Source;
@@ -57,6 +61,31 @@ pub(crate) async fn with_bucket() -> (Arc<Gateway>, Arc<TestOm>) {
 pub(crate) fn put<'a>(uri: &'a str, body: &'a [u8]) -> Call<'a> {
     let length = if body.is_empty() { "0" } else { "5" };
     Call::new("PUT", uri).body(body).header("content-length", length)
+}
+
+/// Lets a gateway listen on a socket.
+pub(crate) async fn serve(
+    gateway: &Arc<Gateway>,
+) -> (std::net::SocketAddr, CancellationToken, tokio::task::JoinHandle<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let shutdown = CancellationToken::new();
+    let serving = gateway.clone().serve(listener, None, shutdown.clone());
+    (address, shutdown, tokio::spawn(async move { serving.await.unwrap() }))
+}
+
+/// Reads until `end` has been seen or the connection ends.
+pub(crate) async fn read_until(stream: &mut TcpStream, end: &str) -> String {
+    let mut seen = Vec::new();
+    let mut buffer = [0; 4096];
+    while !String::from_utf8_lossy(&seen).contains(end) {
+        match tokio::time::timeout(Duration::from_secs(20), stream.read(&mut buffer)).await.unwrap()
+        {
+            Ok(0) | Err(_) => break,
+            Ok(count) => seen.extend_from_slice(&buffer[..count]),
+        }
+    }
+    String::from_utf8(seen).unwrap()
 }
 
 /// An answer that has been read to its end.

@@ -17,6 +17,7 @@ use std::net::IpAddr;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ipnet::IpNet;
 
 use super::error::PolicyError;
 use super::key::{Context, Key, Values};
@@ -83,7 +84,7 @@ enum Test {
     Time(Order, Vec<i64>),
     Bool(Vec<bool>),
     Binary(Vec<Vec<u8>>),
-    Address(Vec<Network>),
+    Address(Vec<IpNet>),
     /// Whether the key is missing.
     Null(Vec<bool>),
 }
@@ -236,7 +237,7 @@ impl Test {
             Operator::Bool => Self::Bool(all(wanted, parse_bool)?),
             Operator::Null => Self::Null(all(wanted, parse_bool)?),
             Operator::Binary => Self::Binary(all(wanted, |text| STANDARD.decode(text).ok())?),
-            Operator::Address => Self::Address(all(wanted, Network::parse)?),
+            Operator::Address => Self::Address(all(wanted, parse_network)?),
         })
     }
 
@@ -267,7 +268,7 @@ impl Test {
             }
             Self::Address(ranges) => value
                 .address()
-                .is_some_and(|address| ranges.iter().any(|range| range.contains(address))),
+                .is_some_and(|address| ranges.iter().any(|range| range.contains(&address))),
             Self::Null(_) => false,
         }
     }
@@ -285,7 +286,7 @@ impl Test {
     fn is_fixed(&self) -> bool {
         match self {
             Self::Text(_) | Self::Arn(_) => self.patterns().all(Pattern::is_fixed),
-            Self::Address(ranges) => ranges.iter().all(Network::is_narrow),
+            Self::Address(ranges) => ranges.iter().all(is_narrow),
             Self::Number(..) | Self::Time(..) | Self::Bool(_) | Self::Binary(_) | Self::Null(_) => {
                 false
             }
@@ -318,53 +319,20 @@ fn parse_arn(text: &str, has_variables: bool) -> Option<Vec<Pattern>> {
     if arn.len() == ARN_PARTS { Some(arn) } else { None }
 }
 
-/// A range of IP addresses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Network {
-    address: IpAddr,
-    prefix: u8,
+/// Parses `203.0.113.0/24`, `2001:db8::/32` or a single address. Refuses IPv4 ranges in the form of
+/// IPv6 addresses, because no client's address has that form.
+fn parse_network(text: &str) -> Option<IpNet> {
+    // The parser of `IpNet` would accept octets with leading zeros, which some read as octal.
+    let network = match text.split_once('/') {
+        Some((_, prefix)) if prefix.starts_with('+') => return None,
+        Some((address, prefix)) => IpNet::new(address.parse().ok()?, prefix.parse().ok()?).ok()?,
+        None => text.parse::<IpAddr>().ok()?.into(),
+    };
+    (network.addr().to_canonical() == network.addr()).then_some(network)
 }
 
-impl Network {
-    /// Parses `203.0.113.0/24`, `2001:db8::/32` or a single address. Refuses IPv4 ranges in the
-    /// form of IPv6 addresses, because no client's address has that form.
-    fn parse(text: &str) -> Option<Self> {
-        let (address, prefix) = match text.split_once('/') {
-            Some((address, prefix)) => (address, Some(prefix)),
-            None => (text, None),
-        };
-        let address: IpAddr = address.parse().ok()?;
-        let longest = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = match prefix {
-            Some(prefix) if prefix.bytes().all(|byte| byte.is_ascii_digit()) => {
-                prefix.parse().ok()?
-            }
-            Some(_) => return None,
-            None => longest,
-        };
-        if prefix > longest || address.to_canonical() != address {
-            None
-        } else {
-            Some(Self { address, prefix })
-        }
-    }
-
-    fn contains(&self, address: IpAddr) -> bool {
-        let common = match (self.address, address) {
-            (IpAddr::V4(range), IpAddr::V4(address)) => {
-                (range.to_bits() ^ address.to_bits()).leading_zeros()
-            }
-            (IpAddr::V6(range), IpAddr::V6(address)) => {
-                (range.to_bits() ^ address.to_bits()).leading_zeros()
-            }
-            _ => return false,
-        };
-        common >= u32::from(self.prefix)
-    }
-
-    fn is_narrow(&self) -> bool {
-        self.prefix >= if self.address.is_ipv4() { IPV4_PREFIX_MIN } else { IPV6_PREFIX_MIN }
-    }
+fn is_narrow(network: &IpNet) -> bool {
+    network.prefix_len() >= if network.addr().is_ipv4() { IPV4_PREFIX_MIN } else { IPV6_PREFIX_MIN }
 }
 
 #[cfg(test)]
@@ -520,8 +488,12 @@ mod tests {
             ("2001:db8::/32", "2001:db9::1", false),
             ("::/0", "203.0.113.7", false),
         ] {
-            let network = Network::parse(range).unwrap();
-            assert_eq!(network.contains(address.parse().unwrap()), expected, "{range} {address}");
+            let network = parse_network(range).unwrap();
+            assert_eq!(
+                network.contains(&address.parse::<IpAddr>().unwrap()),
+                expected,
+                "{range} {address}"
+            );
         }
         let client = question(Action::GetObject);
         let context = Context { question: &client, owner: None };

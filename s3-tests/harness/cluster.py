@@ -130,7 +130,7 @@ ONE_PROCESS_ONLY = [
 # for one another.
 EXPECTED_WARNINGS = [
     (r"waiting for the ozone manager", "a node that starts before there is a leader says so"),
-    (r"peers::lane: a member takes no messages", "meta nodes start and stop one after another"),
+    (r"peers::sender: a member takes no messages", "meta nodes start and stop one after another"),
     (
         r"raft: stepped down to follower since quorum is not active",
         "the last meta node to stop stands alone",

@@ -36,7 +36,7 @@
 
 use crate::acl::{Ownership, PublicAccessBlock};
 use crate::action::{Action, Scope};
-use crate::policy::{Context, Effect, Found, Policy};
+use crate::policy::{Effect, Policy, PolicyContext, PolicyMatch};
 use crate::question::{Listing, Question, Requester};
 use wire::om::{Acl, Grantee, Permission};
 
@@ -136,11 +136,11 @@ pub fn authorize(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
     if verdict == Verdict::Allowed(Reason::BucketOwner) && is_about_policy(question.action) {
         return verdict;
     }
-    match policy.find(Effect::Deny, &Context { question, owner: rules.owner }) {
-        Found::Statement(position) => Verdict::Denied(Reason::Statement(position)),
-        Found::TooCostly => Verdict::Denied(Reason::TooCostly),
-        Found::Unknown if !matches!(verdict, Verdict::Denied(_)) => Verdict::NeedsObject,
-        Found::Unknown | Found::Nothing => verdict,
+    match policy.find(Effect::Deny, &PolicyContext { question, owner: rules.owner }) {
+        PolicyMatch::Statement(position) => Verdict::Denied(Reason::Statement(position)),
+        PolicyMatch::TooCostly => Verdict::Denied(Reason::TooCostly),
+        PolicyMatch::Unknown if !matches!(verdict, Verdict::Denied(_)) => Verdict::NeedsObject,
+        PolicyMatch::Unknown | PolicyMatch::Nothing => verdict,
     }
 }
 
@@ -166,11 +166,11 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
     let user_id = question.requester.user_id();
     let is_user = |id: Option<&str>| user_id.is_some() && user_id == id;
     let has_acls = rules.ownership != Ownership::BucketOwnerEnforced;
-    let is_of_object = has_acls && is_of_object_owner(question.action);
+    let object_owner_decides = has_acls && is_decided_by_object_owner(question.action);
 
     // Who decides about the resource, apart from the policy's right to deny.
     let other_owner = match question.object {
-        _ if !is_of_object => None,
+        _ if !object_owner_decides => None,
         None => return Verdict::NeedsObject,
         Some(object) => {
             Some(object.owner).filter(|owner| !owner.is_empty() && Some(*owner) != rules.owner)
@@ -187,17 +187,19 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
         let is_restricted = rules.block.restrict_public_buckets
             && policy.is_public()
             && question.requester.service().is_none();
-        match policy.find(Effect::Allow, &Context { question, owner: rules.owner }) {
-            Found::Statement(position) if is_about_policy(question.action) => {
+        match policy.find(Effect::Allow, &PolicyContext { question, owner: rules.owner }) {
+            PolicyMatch::Statement(position) if is_about_policy(question.action) => {
                 return Verdict::Denied(Reason::OnlyBucketOwner(position));
             }
-            Found::Statement(position) if is_restricted => {
+            PolicyMatch::Statement(position) if is_restricted => {
                 refusal = Reason::PublicPolicyRestricted(position)
             }
-            Found::Statement(position) => return Verdict::Allowed(Reason::Statement(position)),
-            Found::Unknown => needs_object = !is_restricted,
-            Found::TooCostly => return Verdict::Denied(Reason::TooCostly),
-            Found::Nothing => {}
+            PolicyMatch::Statement(position) => {
+                return Verdict::Allowed(Reason::Statement(position));
+            }
+            PolicyMatch::Unknown => needs_object = !is_restricted,
+            PolicyMatch::TooCostly => return Verdict::Denied(Reason::TooCostly),
+            PolicyMatch::Nothing => {}
         }
     }
 
@@ -212,8 +214,11 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
     }
 
     if has_acls {
-        let acl =
-            if is_of_object { question.object.and_then(|object| object.acl) } else { rules.acl };
+        let acl = if object_owner_decides {
+            question.object.and_then(|object| object.acl)
+        } else {
+            rules.acl
+        };
         let grant = acl.zip(permission_for(question.action)).and_then(|(acl, permission)| {
             let position = match question.requester {
                 Requester::LogDelivery(_) => acl.grant_to(&Grantee::LogDelivery, permission),
@@ -226,7 +231,7 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
             (Some((acl, position)), _) if rules.block.ignore_public_acls && acl.is_public() => {
                 refusal = Reason::PublicAclIgnored(position);
             }
-            (Some((_, position)), _) if is_of_object => {
+            (Some((_, position)), _) if object_owner_decides => {
                 return Verdict::Allowed(Reason::ObjectGrant(position));
             }
             // Who may write to a bucket can delete only their own objects.
@@ -259,7 +264,7 @@ const fn is_about_rules(action: Action) -> bool {
 }
 
 /// Returns whether the object's owner decides about the action, and not the bucket's.
-const fn is_of_object_owner(action: Action) -> bool {
+const fn is_decided_by_object_owner(action: Action) -> bool {
     matches!(
         action,
         Action::GetObject
@@ -301,9 +306,11 @@ mod tests {
     use crate::question::{Conditions, LoggedBucket, Object, Writing};
     use wire::om::KeySettings;
 
-    const EVERYBODY_MAY_DO_ALL: &str = r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"*",
+    const EVERYBODY_MAY_DO_ALL: &str = r#"{"Statement":{"Effect":"Allow","Principal":"*",
+        "Action":"*",
         "Resource":["arn:aws:s3:::bucket","arn:aws:s3:::bucket/*"]}}"#;
-    const NOBODY_MAY_DO_ANYTHING: &str = r#"{"Statement":{"Effect":"Deny","Principal":"*","Action":"*",
+    const NOBODY_MAY_DO_ANYTHING: &str = r#"{"Statement":{"Effect":"Deny","Principal":"*",
+        "Action":"*",
         "Resource":["arn:aws:s3:::bucket","arn:aws:s3:::bucket/*"]}}"#;
 
     fn policy(text: &str) -> Policy {
@@ -350,6 +357,7 @@ mod tests {
             display_name: "main".to_owned(),
             email: None,
         };
+
         let question = Question {
             requester: if user_id.is_empty() {
                 Requester::Anonymous
@@ -445,6 +453,7 @@ mod tests {
         let block =
             PublicAccessBlock { restrict_public_buckets: true, ..PublicAccessBlock::default() };
         let restricted = Rules { block, ..open };
+
         for &action in Action::ALL.iter().filter(|action| action.scope() != Scope::Service) {
             for user in ["alt", ""] {
                 let (allowed, refused) = match is_about_policy(action) {
@@ -483,6 +492,7 @@ mod tests {
             (A::PutObjectAcl, P::WriteAcp),
             (A::PutObjectVersionAcl, P::WriteAcp),
         ];
+
         for granted in [P::Read, P::Write, P::ReadAcp, P::WriteAcp, P::FullControl] {
             let acl = acl(&[(user("friend"), granted)]);
             let of_bucket = Rules {
@@ -492,6 +502,7 @@ mod tests {
                 ..Rules::default()
             };
             let of_object = Rules { acl: None, ..of_bucket };
+
             for &action in Action::ALL.iter().filter(|action| action.scope() != Scope::Service) {
                 let lists = |table: &[(A, P)]| {
                     let listed = table.iter().find(|(listed, _)| *listed == action);
@@ -527,6 +538,7 @@ mod tests {
             block,
             ..Rules::default()
         };
+
         for (acl, user, expected) in [
             (&public, "friend", Verdict::Denied(Reason::PublicAclIgnored(0))),
             (&public, "", Verdict::Denied(Reason::PublicAclIgnored(1))),
@@ -538,6 +550,7 @@ mod tests {
                 "{user}"
             );
         }
+
         let rules = Rules { acl: Some(&public), ..rules };
         let verdict = ask("", Action::ListBucket, None, &rules);
         assert_eq!(verdict, Verdict::Denied(Reason::PublicAclIgnored(1)));
@@ -552,8 +565,9 @@ mod tests {
             ownership: Ownership::BucketOwnerPreferred,
             ..Rules::default()
         };
+
         for &action in Action::ALL.iter().filter(|action| action.scope() == Scope::Object) {
-            let is_of_owner = is_of_object_owner(action);
+            let is_of_owner = is_decided_by_object_owner(action);
             let verdict = |user| ask(user, action, object("writer", None), &rules);
             let owner = if is_of_owner { Reason::ObjectOwner } else { Reason::Statement(0) };
             assert_eq!(verdict("writer"), Verdict::Allowed(owner), "{}", action.name());
@@ -581,6 +595,7 @@ mod tests {
             let question = crate::policy::testing::question(Action::PutObject);
             is_allowed(authorize(&Question { requester, key: Some(key), ..question }, rules))
         };
+
         let service = r#"{"Service":"logging.s3.amazonaws.com"}"#;
         for (principal, condition, expected) in [
             (service, "{}", true),
@@ -601,6 +616,7 @@ mod tests {
                 "{principal} {condition}"
             );
         }
+
         let grants = acl(&[(Grantee::LogDelivery, Permission::Write)]);
         let rules = Rules { owner: Some("main"), acl: Some(&grants), ..Rules::default() };
         assert!(!may_write("a", &rules), "the bucket has no ACLs");
@@ -621,15 +637,18 @@ mod tests {
         let with_acls = Rules { ownership: Ownership::ObjectWriter, ..rules };
         let writable = acl(&[(Grantee::AllUsers, Permission::Write)]);
         let writable = Rules { acl: Some(&writable), ..with_acls };
+
         let tagged = |effect: &str| {
             policy(&format!(
                 r#"{{"Statement":{{"Effect":"{effect}","Principal":"*","Action":"s3:GetObject",
-                "Resource":"arn:aws:s3:::bucket/*","Condition":{{"Null":{{"s3:ExistingObjectTag/a":"true"}}}}}}}}"#
+                "Resource":"arn:aws:s3:::bucket/*",
+                "Condition":{{"Null":{{"s3:ExistingObjectTag/a":"true"}}}}}}}}"#
             ))
         };
         let (allows, denies) = (tagged("Allow"), tagged("Deny"));
         let allows = Rules { policy: Some(&allows), ..rules };
         let denies = Rules { policy: Some(&denies), ..rules };
+
         for (user, action, rules, needs_object) in [
             ("main", Action::GetObject, &rules, false),
             ("alt", Action::GetObject, &rules, false),
@@ -668,7 +687,8 @@ mod tests {
     fn only_who_may_list_learns_that_an_object_is_missing() {
         let policy = policy(
             r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"s3:ListBucket",
-            "Resource":"arn:aws:s3:::bucket","Condition":{"StringLike":{"s3:prefix":"public/*"}}}}"#,
+            "Resource":"arn:aws:s3:::bucket",
+            "Condition":{"StringLike":{"s3:prefix":"public/*"}}}}"#,
         );
         let rules = Rules { owner: Some("main"), policy: Some(&policy), ..Rules::default() };
         let question = crate::policy::testing::question(Action::GetObjectVersion);

@@ -1,22 +1,22 @@
 //! Builds the canonical request of SigV4 from the request head as it was received.
 //!
 //! ```text
-//!   PUT                                       method
-//!   /bucket/some%20key                        path, encoded once, not normalised
-//!   partNumber=1&uploadId=x                   query, sorted by encoded name, then value; no X-Amz-Signature
-//!   host:localhost:9000                       each signed header, in the order of the list
+//!   PUT                             method
+//!   /bucket/some%20key              path, encoded once, not normalised
+//!   partNumber=1&uploadId=x         query, sorted by encoded name, then value; no X-Amz-Signature
+//!   host:localhost:9000             each signed header, in the order of the list
 //!   x-amz-date:20130524T000000Z
 //!
-//!   host;x-amz-date                           the list
-//!   UNSIGNED-PAYLOAD                          how the body is protected
+//!   host;x-amz-date                 the list
+//!   UNSIGNED-PAYLOAD                how the body is protected
 //! ```
 //!
-//! Two forms are tried. [`Form::Recoded`] is what AWS computes: each part is decoded once and
+//! Two forms are tried. [`UriForm::Recoded`] is what AWS computes: each part is decoded once and
 //! encoded again. Some clients sign the bytes that they send, even if AWS would encode them
-//! otherwise (`%2F` in a path, lower-case `%c3`). [`Form::Raw`] is for them. This is safe: if a raw
-//! text equals a signed canonical text, both decode to the same bytes and so name the same resource
-//! and parameters. The only exception is a raw `+` in a query, which is not tried: its signer may
-//! mean a plus, but S3 reads a space.
+//! otherwise (`%2F` in a path, lower-case `%c3`). [`UriForm::Raw`] is for them. This is safe: if a
+//! raw text equals a signed canonical text, both decode to the same bytes and so name the same
+//! resource and parameters. The only exception is a raw `+` in a query, which is not tried: its
+//! signer may mean a plus, but S3 reads a space.
 //!
 //! Invariants: no input causes a panic; the output is at most three times as long as the head.
 //!
@@ -26,11 +26,11 @@ use http::HeaderMap;
 use http::request::Parts;
 use std::ops::Range;
 
-use crate::uri::{self, Part};
+use crate::uri::{self, UriPart};
 
 /// How path and query are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Form {
+pub(crate) enum UriForm {
     /// Decoded once and encoded again, as AWS does.
     Recoded,
     /// As received.
@@ -43,15 +43,16 @@ pub(crate) fn canonical_request(
     parts: &Parts,
     signed_headers: &str,
     payload: &str,
-    form: Form,
+    form: UriForm,
 ) -> Vec<u8> {
     let mut out = Vec::with_capacity(1024);
     out.extend_from_slice(parts.method.as_str().as_bytes());
     out.push(b'\n');
-    write_text(parts.uri.path(), Part::Path, form, &mut out);
+    write_text(parts.uri.path(), UriPart::Path, form, &mut out);
     out.push(b'\n');
     write_query(parts.uri.query().unwrap_or(""), form, &mut out);
     out.push(b'\n');
+
     for name in signed_headers.split(';') {
         out.extend_from_slice(name.as_bytes());
         out.push(b':');
@@ -59,23 +60,25 @@ pub(crate) fn canonical_request(
         out.push(b'\n');
     }
     out.push(b'\n');
+
     out.extend_from_slice(signed_headers.as_bytes());
     out.push(b'\n');
     out.extend_from_slice(payload.as_bytes());
     out
 }
 
-fn write_text(raw: &str, part: Part, form: Form, out: &mut Vec<u8>) {
+fn write_text(raw: &str, part: UriPart, form: UriForm, out: &mut Vec<u8>) {
     match form {
-        Form::Recoded => uri::recode(raw, part, out),
-        Form::Raw => out.extend_from_slice(raw.as_bytes()),
+        UriForm::Recoded => uri::recode(raw, part, out),
+        UriForm::Raw => out.extend_from_slice(raw.as_bytes()),
     }
 }
 
-fn write_query(query: &str, form: Form, out: &mut Vec<u8>) {
+fn write_query(query: &str, form: UriForm, out: &mut Vec<u8>) {
     if query.is_empty() {
         return;
     }
+
     // All parts are written into one scratch buffer and sorted as ranges of it.
     let mut scratch = Vec::with_capacity(query.len() + 64);
     let mut parts: Vec<(Range<usize>, Range<usize>)> = Vec::with_capacity(8);
@@ -84,11 +87,12 @@ fn write_query(query: &str, form: Form, out: &mut Vec<u8>) {
             continue;
         }
         let start = scratch.len();
-        write_text(name, Part::Query, form, &mut scratch);
+        write_text(name, UriPart::Query, form, &mut scratch);
         let middle = scratch.len();
-        write_text(value, Part::Query, form, &mut scratch);
+        write_text(value, UriPart::Query, form, &mut scratch);
         parts.push((start..middle, middle..scratch.len()));
     }
+
     let text = |range: &Range<usize>| &scratch[range.clone()];
     parts.sort_unstable_by(|a, b| (text(&a.0), text(&a.1)).cmp(&(text(&b.0), text(&b.1))));
     for (position, (name, value)) in parts.iter().enumerate() {
@@ -127,7 +131,7 @@ mod tests {
     use super::*;
     use http::Request;
 
-    fn canonical(uri: &str, headers: &[(&str, &str)], signed: &str, form: Form) -> String {
+    fn canonical(uri: &str, headers: &[(&str, &str)], signed: &str, form: UriForm) -> String {
         let mut request = Request::builder().uri(uri);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -142,7 +146,7 @@ mod tests {
             "/b?z&a-b=1&a=2&a=1&X-Amz-Signature=s&prefix=d/e",
             &[("host", "h")],
             "host",
-            Form::Recoded,
+            UriForm::Recoded,
         );
         assert_eq!(
             text,
@@ -152,13 +156,14 @@ mod tests {
 
     #[test]
     fn path_is_neither_normalised_nor_decoded_twice() {
-        let text = canonical("/b//a/../%2541/./x%20y", &[("host", "h")], "host", Form::Recoded);
+        let text = canonical("/b//a/../%2541/./x%20y", &[("host", "h")], "host", UriForm::Recoded);
         assert!(text.starts_with("GET\n/b//a/../%2541/./x%20y\n\n"), "{text}");
     }
 
     #[test]
     fn raw_form_keeps_what_was_sent() {
-        let text = canonical("/b/a%2fb+c?prefix=d/e+%c3%a9", &[("host", "h")], "host", Form::Raw);
+        let text =
+            canonical("/b/a%2fb+c?prefix=d/e+%c3%a9", &[("host", "h")], "host", UriForm::Raw);
         assert!(text.starts_with("GET\n/b/a%2fb+c\nprefix=d/e+%c3%a9\n"), "{text}");
     }
 
@@ -170,7 +175,7 @@ mod tests {
             ("x-amz-meta-a", "four"),
             ("empty", ""),
         ];
-        let text = canonical("/", &headers, "absent;empty;host;x-amz-meta-a", Form::Recoded);
+        let text = canonical("/", &headers, "absent;empty;host;x-amz-meta-a", UriForm::Recoded);
         assert!(
             text.contains("\nabsent:\nempty:\nhost:h\nx-amz-meta-a:one two three,four\n\n"),
             "{text}"
@@ -181,7 +186,7 @@ mod tests {
     fn host_is_the_header_alone() {
         // The caller takes the bucket's name from the Host header, so no other
         // text may be signed in its place.
-        let text = canonical("http://example.com:9000/k", &[], "host", Form::Recoded);
+        let text = canonical("http://example.com:9000/k", &[], "host", UriForm::Recoded);
         assert!(text.contains("\nhost:\n"), "{text}");
     }
 }

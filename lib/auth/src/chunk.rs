@@ -112,6 +112,7 @@ impl ChunkSigner {
             mac.update(part);
         }
         mac.update(&hex_digits(&digest));
+
         let computed = hex_digits(&mac.finalize().into_bytes().into());
         let accepted = same_signature(&computed, provided);
         if accepted {
@@ -129,7 +130,7 @@ impl fmt::Debug for ChunkSigner {
 
 /// What the next byte belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum State {
+enum DecoderState {
     /// A chunk's size line.
     Size,
     /// Data of a chunk, of which `left` bytes are missing.
@@ -156,7 +157,7 @@ pub struct ChunkDecoder {
     declared_trailers: Vec<String>,
     decoded_len: u64,
     received: u64,
-    state: State,
+    state: DecoderState,
     /// A line whose end has not arrived yet.
     line: Vec<u8>,
     hasher: Sha256,
@@ -186,6 +187,7 @@ impl ChunkDecoder {
                 (false, true, "STREAMING-UNSIGNED-PAYLOAD-TRAILER")
             }
         };
+
         if signed && signer.is_none() {
             return Err(AuthError::StreamingUnsignedRequest);
         }
@@ -195,6 +197,7 @@ impl ChunkDecoder {
                 "{mode} has no trailer, yet x-amz-trailer declares one"
             )));
         }
+
         Ok(Some(ChunkDecoder {
             mode,
             signer: signer.filter(|_| signed),
@@ -202,7 +205,7 @@ impl ChunkDecoder {
             declared_trailers,
             decoded_len: decoded_len(headers, mode)?,
             received: 0,
-            state: State::Size,
+            state: DecoderState::Size,
             line: Vec::new(),
             hasher: Sha256::new(),
             chunk_signature: [0; 64],
@@ -229,7 +232,7 @@ impl ChunkDecoder {
     pub fn feed(&mut self, mut input: Bytes, data: &mut Vec<Bytes>) -> Result<(), AuthError> {
         while !input.is_empty() {
             if let Err(error) = self.step(&mut input, data) {
-                self.state = State::Failed(error.clone());
+                self.state = DecoderState::Failed(error.clone());
                 self.line = Vec::new();
                 return Err(error);
             }
@@ -241,25 +244,25 @@ impl ChunkDecoder {
     /// succeeds.
     pub fn finish(self) -> Result<Vec<Trailer>, AuthError> {
         match self.state {
-            State::Done { .. } => Ok(self.trailers),
-            State::Failed(error) => Err(error),
-            State::Size
-            | State::Data { .. }
-            | State::DataEnd
-            | State::FinalEnd
-            | State::Trailer => Err(self.incomplete(self.received)),
+            DecoderState::Done { .. } => Ok(self.trailers),
+            DecoderState::Failed(error) => Err(error),
+            DecoderState::Size
+            | DecoderState::Data { .. }
+            | DecoderState::DataEnd
+            | DecoderState::FinalEnd
+            | DecoderState::Trailer => Err(self.incomplete(self.received)),
         }
     }
 
     /// Consumes at least one byte of a non-empty input.
     fn step(&mut self, input: &mut Bytes, data: &mut Vec<Bytes>) -> Result<(), AuthError> {
         match &mut self.state {
-            State::Size => {
+            DecoderState::Size => {
                 if self.take_line(input, CHUNK_LINE_BYTES_MAX)? {
                     self.on_size_line()?;
                 }
             }
-            State::Data { left } => {
+            DecoderState::Data { left } => {
                 let take = usize::try_from(*left).unwrap_or(usize::MAX).min(input.len());
                 let piece = input.split_to(take);
                 *left -= take as u64;
@@ -271,27 +274,27 @@ impl ChunkDecoder {
                 data.push(piece);
                 if ends {
                     self.check_chunk()?;
-                    self.state = State::DataEnd;
+                    self.state = DecoderState::DataEnd;
                 }
             }
-            State::DataEnd => {
+            DecoderState::DataEnd => {
                 if self.take_line(input, b"\r\n".len())? {
                     self.expect_empty_line("a chunk's data is not followed by a line end")?;
-                    self.state = State::Size;
+                    self.state = DecoderState::Size;
                 }
             }
-            State::FinalEnd => {
+            DecoderState::FinalEnd => {
                 if self.take_line(input, b"\r\n".len())? {
                     self.expect_empty_line("the final chunk is not followed by an empty line")?;
-                    self.state = State::Done { tail: 0 };
+                    self.state = DecoderState::Done { tail: 0 };
                 }
             }
-            State::Trailer => {
+            DecoderState::Trailer => {
                 if self.take_line(input, TRAILER_LINE_BYTES_MAX)? {
                     self.on_trailer_line()?;
                 }
             }
-            State::Done { tail } => {
+            DecoderState::Done { tail } => {
                 let piece = input.split_to(input.len());
                 *tail += piece.len();
                 if *tail > TAIL_BYTES_MAX || piece.iter().any(|byte| !matches!(byte, b'\r' | b'\n'))
@@ -301,7 +304,7 @@ impl ChunkDecoder {
                     });
                 }
             }
-            State::Failed(error) => return Err(error.clone()),
+            DecoderState::Failed(error) => return Err(error.clone()),
         }
         Ok(())
     }
@@ -334,6 +337,7 @@ impl ChunkDecoder {
         let digits_len = line.iter().position(|byte| *byte == b';').unwrap_or(line.len());
         let (digits, extension) = line.split_at(digits_len);
         let size = chunk_size(digits)?;
+
         match (&self.signer, extension) {
             (None, b"") => {}
             (None, _) => {
@@ -350,19 +354,22 @@ impl ChunkDecoder {
                     })?;
             }
         }
+
         let total = self.received.checked_add(size).filter(|total| *total <= self.decoded_len);
         let Some(total) = total else {
             return Err(self.incomplete(self.received.saturating_add(size)));
         };
         if size > 0 {
-            self.state = State::Data { left: size };
+            self.state = DecoderState::Data { left: size };
             return Ok(());
         }
+
+        // A size of zero marks the final chunk.
         self.check_chunk()?;
         if total != self.decoded_len {
             return Err(self.incomplete(total));
         }
-        self.state = if self.has_trailers { State::Trailer } else { State::FinalEnd };
+        self.state = if self.has_trailers { DecoderState::Trailer } else { DecoderState::FinalEnd };
         Ok(())
     }
 
@@ -384,6 +391,7 @@ impl ChunkDecoder {
         if self.trailer_bytes > TRAILER_BYTES_MAX {
             return Err(malformed_trailer("it is too long"));
         }
+
         let line = line.strip_suffix(b"\n").unwrap_or(&line);
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let awaits_signature = self.signer.is_some() && !self.trailer_signed;
@@ -397,6 +405,7 @@ impl ChunkDecoder {
             }
             return Ok(());
         }
+
         if self.trailer_signed {
             return Err(malformed_trailer("a trailer follows its signature"));
         }
@@ -404,6 +413,7 @@ impl ChunkDecoder {
         if trailer.name == TRAILER_SIGNATURE {
             return self.check_trailers(&trailer.value);
         }
+
         if self.empty_lines > 0 {
             return Err(malformed_trailer("a trailer follows an empty line"));
         }
@@ -428,12 +438,14 @@ impl ChunkDecoder {
         let Some(signer) = &mut self.signer else {
             return Err(malformed_trailer("a signature in a mode without signatures"));
         };
+
         let mut hasher = Sha256::new();
         for trailer in &self.trailers {
             for part in [trailer.name.as_str(), ":", &trailer.value, "\n"] {
                 hasher.update(part.as_bytes());
             }
         }
+
         if !signer.accepts_trailer(hasher.finalize().into(), signature.as_bytes()) {
             return Err(AuthError::ChunkSignatureDoesNotMatch {
                 what: "the body's trailer".to_owned(),
@@ -453,7 +465,7 @@ impl ChunkDecoder {
                 "{name} was declared in x-amz-trailer and did not come"
             )));
         }
-        self.state = State::Done { tail: 0 };
+        self.state = DecoderState::Done { tail: 0 };
         Ok(())
     }
 

@@ -35,6 +35,7 @@ pub(crate) fn parse_iso_basic(text: &str) -> Option<i64> {
     if bytes.len() != 16 || bytes[8] != b'T' || bytes[15] != b'Z' {
         return None;
     }
+
     let year = i16::try_from(digits(&bytes[0..4])?).ok()?;
     let small = |range: std::ops::Range<usize>| i8::try_from(digits(&bytes[range])?).ok();
     let civil = DateTime::new(

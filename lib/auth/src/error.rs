@@ -173,8 +173,11 @@ pub enum AuthError {
         access_key: String,
     },
     /// The signature is wrong.
-    #[error("The request signature we calculated does not match the signature you provided. {}", .0.hint)]
-    SignatureDoesNotMatch(Box<Mismatch>),
+    #[error(
+        "The request signature we calculated does not match the signature you provided. {}",
+        .0.hint
+    )]
+    SignatureDoesNotMatch(Box<SignatureMismatch>),
     /// The signature of a chunk or trailer is wrong.
     #[error(
         "The request signature we calculated does not match the signature you provided. It is \
@@ -242,7 +245,7 @@ pub enum AuthError {
 
 /// What we signed, without credentials, so that the client can compare.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mismatch {
+pub struct SignatureMismatch {
     /// Access key id.
     pub access_key: String,
     /// What we signed.
@@ -368,7 +371,7 @@ impl AuthError {
     }
 }
 
-impl Mismatch {
+impl SignatureMismatch {
     fn details(&self) -> Vec<(&'static str, String)> {
         let mut details = vec![
             ("AWSAccessKeyId", self.access_key.clone()),

@@ -18,6 +18,7 @@ pub fn explain(question: &Question<'_>, rules: &Rules<'_>, verdict: Verdict) -> 
             format!("{} on version {} of {bucket}/{key}", question.action.name(), clip(version))
         }
     };
+
     let statement = |position: usize| {
         let number = position + 1;
         match rules.policy.and_then(|policy| policy.sid(position)) {
@@ -25,6 +26,7 @@ pub fn explain(question: &Question<'_>, rules: &Rules<'_>, verdict: Verdict) -> 
             None => format!("statement {number} of the bucket policy"),
         }
     };
+
     let (reason, verb) = match verdict {
         Verdict::Allowed(reason) => (reason, "allows"),
         Verdict::Denied(reason) => (reason, "denies"),
@@ -32,6 +34,7 @@ pub fn explain(question: &Question<'_>, rules: &Rules<'_>, verdict: Verdict) -> 
             return format!("it depends on the object whether {who} may do {what}");
         }
     };
+
     match reason {
         Reason::SignedIn => format!("every user may do {what}"),
         Reason::BucketOwner => format!("{who} owns the bucket and may do {what}"),
@@ -96,12 +99,14 @@ mod tests {
     #[test]
     fn the_rule_is_named() {
         let policy = r#"{"Statement":[
-            {"Effect":"Allow","Principal":"*","Action":"s3:GetObject","Resource":"arn:aws:s3:::bucket/*"},
-            {"Sid":"KeepSecrets","Effect":"Deny","Principal":"*","Action":"s3:Get*","Resource":"arn:aws:s3:::bucket/secret/*"}
+            {"Effect":"Allow","Principal":"*","Action":"s3:GetObject",
+            "Resource":"arn:aws:s3:::bucket/*"},
+            {"Sid":"KeepSecrets","Effect":"Deny","Principal":"*","Action":"s3:Get*",
+            "Resource":"arn:aws:s3:::bucket/secret/*"}
         ]}"#;
         let policy = Policy::parse(policy.as_bytes(), "bucket").unwrap();
         let mut rules = Rules { owner: Some("owner"), policy: Some(&policy), ..Rules::default() };
-        let told = |key, action, version_id, rules: &Rules<'_>| {
+        let explanation = |key, action, version_id, rules: &Rules<'_>| {
             let question = Question {
                 requester: Requester::Anonymous,
                 bucket: Some("bucket"),
@@ -111,28 +116,30 @@ mod tests {
             };
             explain(&question, rules, authorize(&question, rules))
         };
+
         assert_eq!(
-            told(Some("a"), Action::GetObject, None, &rules),
+            explanation(Some("a"), Action::GetObject, None, &rules),
             "statement 1 of the bucket policy allows s3:GetObject on bucket/a to anonymous \
              requests"
         );
         assert_eq!(
-            told(Some("secret/a"), Action::GetObjectVersion, Some("v"), &rules),
+            explanation(Some("secret/a"), Action::GetObjectVersion, Some("v"), &rules),
             "statement 2 (\"KeepSecrets\") of the bucket policy denies s3:GetObjectVersion on \
              version v of bucket/secret/a to anonymous requests"
         );
         assert_eq!(
-            told(None, Action::ListBucket, None, &rules),
+            explanation(None, Action::ListBucket, None, &rules),
             "no rule allows s3:ListBucket on bucket to anonymous requests"
         );
+
         rules.block.restrict_public_buckets = true;
         assert_eq!(
-            told(Some("a"), Action::GetObject, None, &rules),
+            explanation(Some("a"), Action::GetObject, None, &rules),
             "statement 1 of the bucket policy would allow s3:GetObject on bucket/a to anonymous \
              requests, but the policy is public and the bucket has RestrictPublicBuckets"
         );
         assert_eq!(
-            told(None, Action::GetObject, None, &rules),
+            explanation(None, Action::GetObject, None, &rules),
             "the request does not name what s3:GetObject is about"
         );
     }

@@ -25,6 +25,7 @@ pub fn parse_form<'a>(
     if field("x-amz-security-token").is_some_and(|token| !token.is_empty()) {
         return Err(AuthError::NotImplemented { what: "temporary credentials".to_owned() });
     }
+
     match (v4.iter().any(Option::is_some), v2.iter().any(Option::is_some)) {
         (false, false) => Ok(Presented::Anonymous(Payload::Unsigned)),
         (true, true) => Err(AuthError::SeveralMechanisms { has_header: false }),

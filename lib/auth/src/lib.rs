@@ -4,10 +4,11 @@
 //! Requests are verified in two phases, because secrets never leave the Ozone Manager:
 //!
 //! ```text
-//!   request head --parse()--> Presented --(caller fetches the key)--> verify() --> Verified --chunk_decoder()--> body
-//!                  |                                                    |
-//!                  +-- refuses what is malformed, expired, skewed,      +-- recomputes the signature over the raw
-//!                      ambiguous or not built, before any work              URI, compares in constant time
+//!   parse()           refuses what is malformed, expired, skewed, ambiguous or not built
+//!     |               (the caller then fetches the key)
+//!   verify()          recomputes the signature over the raw URI, compares in constant time
+//!     |
+//!   chunk_decoder()   decodes the body
 //! ```
 //!
 //! * [`parse`](fn@parse) finds out how the request is signed: SigV4 or SigV2, in the header or the
@@ -65,7 +66,7 @@ pub use chunk::{
     Trailer,
 };
 pub use date::{parse_iso_time, utc_time};
-pub use error::{AuthError, Mismatch, PRESIGN_RANGE_STATUS};
+pub use error::{AuthError, PRESIGN_RANGE_STATUS, SignatureMismatch};
 pub use explain::explain;
 pub use form::parse_form;
 pub use identity::Identity;

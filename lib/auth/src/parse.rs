@@ -186,6 +186,7 @@ fn refuse_session_token(parts: &Parts, query: &str) -> Result<(), AuthError> {
                 && SESSION_HEADERS.iter().any(|token| uri::is_ignoring_case(name, token))
         })
     };
+
     if in_header || in_query() {
         return Err(AuthError::NotImplemented {
             what: "temporary credentials with a session token".to_owned(),

@@ -8,7 +8,7 @@ pub const PRESIGN_EXPIRES_S_MAX: u64 = 7 * 24 * 3600;
 /// Settings of request verification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// The service that credential scopes must name. A signature for one service is none for
+    /// The service that credential scopes must name. A signature for one service is not valid for
     /// another.
     pub service: &'static str,
     /// The region of this service. Errors name it, and `strict_region` requires it.

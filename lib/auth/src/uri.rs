@@ -1,17 +1,15 @@
 //! Percent-encoding and decoding of the URI as it was received.
 //!
 //! To canonicalise a part, S3 decodes it once and encodes it again with the unreserved characters
-//! of RFC
-//! 3986. So a client may send `/` or `~` unencoded and still sign the encoded form. A `+` is a plus
-//!       in a
-//! path, but a space in a query: object_store and everything built on it send `+` there and sign
-//! `%20`. A `%` without two hex digits means itself.
+//! of RFC 3986. So a client may send `/` or `~` unencoded and still sign the encoded form. A `+` is
+//! a plus in a path, but a space in a query: object_store and everything built on it send `+` there
+//! and sign `%20`. A `%` without two hex digits means itself.
 //!
 //! Invariants: no input causes a panic; encoding a canonical text again does not change it.
 
 /// The part of the URI that a text is from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum UriPart {
     /// The path: a slash stays as it is.
     Path,
     /// A name or value of the query: a plus is a space.
@@ -21,15 +19,15 @@ pub(crate) enum Part {
 const HEX: &[u8; 16] = b"0123456789ABCDEF";
 
 /// The bytes of a percent-encoded text, decoded once.
-pub(crate) struct Decoded<'a>(&'a [u8]);
+pub(crate) struct PercentDecoder<'a>(&'a [u8]);
 
-impl<'a> Decoded<'a> {
+impl<'a> PercentDecoder<'a> {
     pub(crate) fn new(raw: &'a str) -> Self {
-        Decoded(raw.as_bytes())
+        PercentDecoder(raw.as_bytes())
     }
 }
 
-impl Iterator for Decoded<'_> {
+impl Iterator for PercentDecoder<'_> {
     type Item = u8;
 
     fn next(&mut self) -> Option<u8> {
@@ -49,16 +47,16 @@ impl Iterator for Decoded<'_> {
 pub(crate) fn decoded_value(raw: &str) -> impl Iterator<Item = u8> {
     raw.split('+').enumerate().flat_map(|(position, piece)| {
         let space = (position > 0).then_some(b' ');
-        space.into_iter().chain(Decoded::new(piece))
+        space.into_iter().chain(PercentDecoder::new(piece))
     })
 }
 
 /// Decodes `raw`, encodes it again, and appends it to `out`.
-pub(crate) fn recode(raw: &str, part: Part, out: &mut Vec<u8>) {
+pub(crate) fn recode(raw: &str, part: UriPart, out: &mut Vec<u8>) {
     let mut push = |byte: u8| {
         let is_unreserved =
             byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
-        if is_unreserved || (byte == b'/' && part == Part::Path) {
+        if is_unreserved || (byte == b'/' && part == UriPart::Path) {
             out.push(byte);
         } else {
             out.extend_from_slice(&[
@@ -68,9 +66,10 @@ pub(crate) fn recode(raw: &str, part: Part, out: &mut Vec<u8>) {
             ]);
         }
     };
+
     match part {
-        Part::Path => Decoded::new(raw).for_each(&mut push),
-        Part::Query => decoded_value(raw).for_each(&mut push),
+        UriPart::Path => PercentDecoder::new(raw).for_each(&mut push),
+        UriPart::Query => decoded_value(raw).for_each(&mut push),
     }
 }
 
@@ -79,19 +78,21 @@ pub(crate) fn recode(raw: &str, part: Part, out: &mut Vec<u8>) {
 pub(crate) fn decode(raw: &str) -> String {
     match raw.contains('%') {
         false => raw.to_owned(),
-        true => String::from_utf8_lossy(&Decoded::new(raw).collect::<Vec<u8>>()).into_owned(),
+        true => {
+            String::from_utf8_lossy(&PercentDecoder::new(raw).collect::<Vec<u8>>()).into_owned()
+        }
     }
 }
 
 /// Returns whether the decoded text is `plain`.
 pub(crate) fn is(raw: &str, plain: &str) -> bool {
-    Decoded::new(raw).eq(plain.bytes())
+    PercentDecoder::new(raw).eq(plain.bytes())
 }
 
 /// Returns whether the decoded text is `plain`, ignoring case.
 pub(crate) fn is_ignoring_case(raw: &str, plain: &str) -> bool {
     let mut wanted = plain.bytes();
-    Decoded::new(raw)
+    PercentDecoder::new(raw)
         .all(|byte| wanted.next().is_some_and(|other| other.eq_ignore_ascii_case(&byte)))
         && wanted.next().is_none()
 }
@@ -113,7 +114,7 @@ fn nibble(digit: u8) -> Option<u8> {
 mod tests {
     use super::*;
 
-    fn recoded(raw: &str, part: Part) -> String {
+    fn recoded(raw: &str, part: UriPart) -> String {
         let mut out = Vec::new();
         recode(raw, part, &mut out);
         String::from_utf8(out).unwrap()
@@ -132,10 +133,10 @@ mod tests {
             ("%2541", "%2541"),
             ("é", "%C3%A9"),
         ] {
-            assert_eq!(recoded(raw, Part::Query), canonical);
-            assert_eq!(recoded(canonical, Part::Query), canonical);
+            assert_eq!(recoded(raw, UriPart::Query), canonical);
+            assert_eq!(recoded(canonical, UriPart::Query), canonical);
         }
-        assert_eq!(recoded("/a/../b//c%2Fd+e", Part::Path), "/a/../b//c/d%2Be");
+        assert_eq!(recoded("/a/../b//c%2Fd+e", UriPart::Path), "/a/../b//c/d%2Be");
     }
 
     #[test]

@@ -18,7 +18,7 @@ use http::header::{CONTENT_TYPE, HeaderName};
 use http::request::Parts;
 use std::collections::BTreeMap;
 
-use crate::error::{AuthError, Mismatch, clip};
+use crate::error::{AuthError, SignatureMismatch, clip};
 use crate::key::{SecretKey, same_signature, sign_v2};
 use crate::parse;
 use crate::payload::Payload;
@@ -148,10 +148,12 @@ impl PresentedV2 {
         if !settings.sigv2_presign {
             return Err(AuthError::SigV2Refused);
         }
+
         let [access_key, expires, signature] = query_parameters(query)?;
         if access_key.is_empty() || access_key.len() > ACCESS_KEY_BYTES_MAX {
             return Err(AuthError::InvalidAccessKeyId { access_key: clip(&access_key) });
         }
+
         let digits_only = !expires.is_empty() && expires.bytes().all(|byte| byte.is_ascii_digit());
         let seconds: i64 = match expires.parse() {
             Ok(seconds) if digits_only => seconds,
@@ -161,6 +163,7 @@ impl PresentedV2 {
         if now_ms >= expires_ms {
             return Err(AuthError::Expired { lifetime_s: None, expires_ms, now_ms });
         }
+
         let payload = check_coverage(parts, query)?;
         Ok(PresentedV2 {
             access_key,
@@ -240,7 +243,8 @@ impl PresentedV2 {
             let signature = Signature { scheme: self.scheme, signed_ms: self.signed_ms };
             return Ok(Verified::new(&self.access_key, signature, &self.payload, None));
         }
-        Err(AuthError::SignatureDoesNotMatch(Box::new(Mismatch {
+
+        Err(AuthError::SignatureDoesNotMatch(Box::new(SignatureMismatch {
             access_key: self.access_key.clone(),
             string_to_sign: match self.scheme {
                 Scheme::FormV2 => REDACTED.to_owned(),
@@ -331,6 +335,7 @@ fn query_parameters(query: &str) -> Result<[String; 3], AuthError> {
             return Err(AuthError::QueryV2Incomplete);
         }
     }
+
     match found {
         [Some(access_key), Some(expires), Some(signature)] => Ok([access_key, expires, signature]),
         _ => Err(AuthError::QueryV2Incomplete),
@@ -358,12 +363,14 @@ fn write_amz_headers(parts: &Parts, query: &str, out: &mut Vec<u8>) {
             lines.entry(name).or_insert_with(|| uri::decoded_value(value).collect());
         }
     }
+
     for name in parts.headers.keys().filter(|name| name.as_str().starts_with("x-amz-")) {
         // Unlike SigV4, SigV2 keeps the blanks inside a value.
         let values: Vec<&[u8]> =
             parts.headers.get_all(name).iter().map(|value| value.as_bytes().trim_ascii()).collect();
         lines.insert(name.as_str().to_owned(), values.join(&b','));
     }
+
     for (name, value) in lines {
         out.extend_from_slice(name.as_bytes());
         out.push(b':');
@@ -474,6 +481,7 @@ mod tests {
              partNumber=1&x-amz-acl=private&content-type=text%2Fplain&x-id=1",
             string,
         );
+
         assert!(verify(&parts("PUT", &uri, &[]), None).is_ok());
         assert!(verify(&parts("PUT", &uri, &[("content-type", "text/plain")]), None).is_ok());
         for header in

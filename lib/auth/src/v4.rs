@@ -17,10 +17,10 @@ use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::request::Parts;
 use sha2::{Digest, Sha256};
 
-use crate::canonical::{Form, canonical_request};
+use crate::canonical::{UriForm, canonical_request};
 use crate::chunk::ChunkSigner;
 use crate::date;
-use crate::error::{AuthError, Mismatch, clip};
+use crate::error::{AuthError, SignatureMismatch, clip};
 use crate::key::{SigningKey, same_signature};
 use crate::parse::{self, X_AMZ_CONTENT_SHA256};
 use crate::payload::Payload;
@@ -76,23 +76,23 @@ pub struct PresentedV4 {
 
 /// Where the signature is. The error for a mistake depends on it.
 #[derive(Clone, Copy)]
-enum Place {
+enum SignatureLocation {
     Header,
     Query,
 }
 
-impl Place {
+impl SignatureLocation {
     fn malformed(self, reason: String, region: Option<String>) -> AuthError {
         match self {
-            Place::Header => AuthError::HeaderMalformed { reason, region },
-            Place::Query => AuthError::QueryMalformed { reason, region },
+            SignatureLocation::Header => AuthError::HeaderMalformed { reason, region },
+            SignatureLocation::Query => AuthError::QueryMalformed { reason, region },
         }
     }
 
     fn credential(self, reason: String, region: Option<String>) -> AuthError {
         match self {
-            Place::Header => self.malformed(reason, region),
-            Place::Query => self.malformed(
+            SignatureLocation::Header => self.malformed(reason, region),
+            SignatureLocation::Query => self.malformed(
                 format!("Error parsing the X-Amz-Credential parameter; {reason}"),
                 region,
             ),
@@ -109,14 +109,16 @@ impl PresentedV4 {
         settings: &Settings,
     ) -> Result<Self, AuthError> {
         let [credential, signed_headers, signature] = header_components(components)?;
-        let credential = Credential::parse(credential, Place::Header, settings)?;
+        let credential = Credential::parse(credential, SignatureLocation::Header, settings)?;
         let payload =
             parse::payload_header(&parts.headers)?.ok_or(AuthError::MissingContentSha256)?;
+
         let (request_time, request_ms) = header_date(parts, now_ms, settings)?;
         let is_as_signed = date::parse_iso_basic(&request_time).is_some();
         let timestamp = if is_as_signed { request_time } else { date::iso_basic(request_ms) };
-        credential.check_day(&timestamp, Place::Header)?;
-        refuse_unsigned_headers(parts, &signed_names(signed_headers, Place::Header)?)?;
+        credential.check_day(&timestamp, SignatureLocation::Header)?;
+
+        refuse_unsigned_headers(parts, &signed_names(signed_headers, SignatureLocation::Header)?)?;
         Ok(PresentedV4::new(
             Scheme::HeaderV4,
             &credential,
@@ -148,17 +150,19 @@ impl PresentedV4 {
             let reason = "Query-string authentication version 4 requires the X-Amz-Algorithm, \
                           X-Amz-Credential, X-Amz-Signature, X-Amz-Date, X-Amz-SignedHeaders, \
                           and X-Amz-Expires parameters.";
-            return Err(Place::Query.malformed(reason.to_owned(), None));
+            return Err(SignatureLocation::Query.malformed(reason.to_owned(), None));
         };
+
         check_algorithm(&algorithm)?;
-        let credential = Credential::parse(&credential, Place::Query, settings)?;
+        let credential = Credential::parse(&credential, SignatureLocation::Query, settings)?;
         let lifetime_s = parse_expires(&expires)?;
         let request_ms = date::parse_iso_basic(&timestamp)
-            .ok_or_else(|| Place::Query.malformed(DATE_FORM.to_owned(), None))?;
-        credential.check_day(&timestamp, Place::Query)?;
+            .ok_or_else(|| SignatureLocation::Query.malformed(DATE_FORM.to_owned(), None))?;
+        credential.check_day(&timestamp, SignatureLocation::Query)?;
         check_lifetime(request_ms, lifetime_s, now_ms, settings)?;
+
         let payload = query_payload(parts, &signed_headers, content_sha256.as_deref())?;
-        refuse_unsigned_headers(parts, &signed_names(&signed_headers, Place::Query)?)?;
+        refuse_unsigned_headers(parts, &signed_names(&signed_headers, SignatureLocation::Query)?)?;
         Ok(PresentedV4::new(
             Scheme::QueryV4,
             &credential,
@@ -178,11 +182,12 @@ impl PresentedV4 {
         settings: &Settings,
     ) -> Result<Self, AuthError> {
         check_algorithm(algorithm)?;
-        let credential = Credential::parse(credential, Place::Query, settings)?;
+        let credential = Credential::parse(credential, SignatureLocation::Query, settings)?;
         let timestamp = timestamp.to_owned();
         date::parse_iso_basic(&timestamp)
-            .ok_or_else(|| Place::Query.malformed(DATE_FORM.to_owned(), None))?;
-        credential.check_day(&timestamp, Place::Query)?;
+            .ok_or_else(|| SignatureLocation::Query.malformed(DATE_FORM.to_owned(), None))?;
+        credential.check_day(&timestamp, SignatureLocation::Query)?;
+
         Ok(PresentedV4::new(
             Scheme::FormV4,
             &credential,
@@ -270,7 +275,8 @@ impl PresentedV4 {
     /// empty: either the request has none, or the signed digest is that of no bytes.
     fn may_have_lost_empty_length(&self, parts: &Parts) -> bool {
         let is_empty = !parts.headers.contains_key(TRANSFER_ENCODING)
-            || matches!(&self.payload, Payload::Signed(hash) if hash.matches(&Sha256::digest(b"").into()));
+            || matches!(&self.payload, Payload::Signed(hash)
+                if hash.matches(&Sha256::digest(b"").into()));
         is_empty
             && !parts.headers.contains_key(CONTENT_LENGTH)
             && self.signed_headers.split(';').any(|name| name == "content-length")
@@ -278,16 +284,17 @@ impl PresentedV4 {
 
     fn verify_head(&self, parts: &Parts, key: &SigningKey) -> Result<Verified, AuthError> {
         let recoded =
-            canonical_request(parts, &self.signed_headers, self.payload.text(), Form::Recoded);
+            canonical_request(parts, &self.signed_headers, self.payload.text(), UriForm::Recoded);
         if !self.is_signed(&recoded, key) {
             // Some clients sign the bytes that they send, not AWS's form of them. See `canonical`.
             let is_ambiguous = parts.uri.query().is_some_and(|query| query.contains('+'));
             let raw =
-                canonical_request(parts, &self.signed_headers, self.payload.text(), Form::Raw);
+                canonical_request(parts, &self.signed_headers, self.payload.text(), UriForm::Raw);
             if is_ambiguous || raw == recoded || !self.is_signed(&raw, key) {
                 return Err(self.mismatch(parts, recoded));
             }
         }
+
         let signer = self
             .payload
             .has_signed_chunks()
@@ -300,7 +307,7 @@ impl PresentedV4 {
         if same_signature(&key.sign(policy.as_bytes()), self.signature.as_bytes()) {
             return Ok(Verified::new(&self.access_key, self.signed(), &self.payload, None));
         }
-        Err(AuthError::SignatureDoesNotMatch(Box::new(Mismatch {
+        Err(AuthError::SignatureDoesNotMatch(Box::new(SignatureMismatch {
             access_key: self.access_key.clone(),
             string_to_sign: REDACTED.to_owned(),
             canonical_request: None,
@@ -341,7 +348,7 @@ impl PresentedV4 {
         // The digest is that of the redacted text too. With the real one, a weak password could be
         // guessed offline.
         let canonical_request = redact::canonical_request(&canonical_request);
-        AuthError::SignatureDoesNotMatch(Box::new(Mismatch {
+        AuthError::SignatureDoesNotMatch(Box::new(SignatureMismatch {
             access_key: self.access_key.clone(),
             string_to_sign: self.string_to_sign(canonical_request.as_bytes()),
             canonical_request: Some(canonical_request),
@@ -359,14 +366,19 @@ struct Credential<'a> {
 }
 
 impl<'a> Credential<'a> {
-    fn parse(text: &'a str, place: Place, settings: &Settings) -> Result<Self, AuthError> {
+    fn parse(
+        text: &'a str,
+        location: SignatureLocation,
+        settings: &Settings,
+    ) -> Result<Self, AuthError> {
         // Split from the right, because an operator may have chosen an access key with a slash.
         let mut fields = text.rsplitn(5, '/');
         let (Some(terminator), Some(service), Some(region), Some(day), Some(access_key)) =
             (fields.next(), fields.next(), fields.next(), fields.next(), fields.next())
         else {
-            return Err(mal_formed_credential(place));
+            return Err(malformed_credential(location));
         };
+
         let is_plain =
             |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
         if access_key.is_empty()
@@ -374,22 +386,23 @@ impl<'a> Credential<'a> {
             || region.len() > REGION_BYTES_MAX
             || !region.bytes().all(is_plain)
         {
-            return Err(mal_formed_credential(place));
+            return Err(malformed_credential(location));
         }
+
         if day.len() != 8 || !day.bytes().all(|byte| byte.is_ascii_digit()) {
             let reason = format!(
                 "incorrect date format \"{}\". This date in the credential must be in the format \
                  \"yyyyMMdd\".",
                 clip(day)
             );
-            return Err(place.credential(reason, None));
+            return Err(location.credential(reason, None));
         }
         if terminator != TERMINATOR {
             let reason = format!(
                 "incorrect terminal \"{}\". This endpoint uses \"{TERMINATOR}\".",
                 clip(terminator)
             );
-            return Err(place.credential(reason, None));
+            return Err(location.credential(reason, None));
         }
         if service != settings.service {
             let reason = format!(
@@ -397,19 +410,20 @@ impl<'a> Credential<'a> {
                 clip(service),
                 settings.service
             );
-            return Err(place.credential(reason, None));
+            return Err(location.credential(reason, None));
         }
         if settings.strict_region && region != settings.region {
             let reason = format!(
                 "the region '{region}' is wrong; expecting '{}' (auth.strict_region is on)",
                 settings.region
             );
-            return Err(place.credential(reason, Some(settings.region.clone())));
+            return Err(location.credential(reason, Some(settings.region.clone())));
         }
+
         Ok(Credential { access_key, day, region, service: settings.service })
     }
 
-    fn check_day(&self, timestamp: &str, place: Place) -> Result<(), AuthError> {
+    fn check_day(&self, timestamp: &str, location: SignatureLocation) -> Result<(), AuthError> {
         if timestamp.starts_with(self.day) {
             return Ok(());
         }
@@ -418,14 +432,14 @@ impl<'a> Credential<'a> {
             self.day,
             timestamp.get(..8).unwrap_or(timestamp)
         );
-        Err(place.credential(reason, None))
+        Err(location.credential(reason, None))
     }
 }
 
-fn mal_formed_credential(place: Place) -> AuthError {
+fn malformed_credential(location: SignatureLocation) -> AuthError {
     let reason = "the Credential is mal-formed; expecting \
                   \"<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/aws4_request\".";
-    place.credential(reason.to_owned(), None)
+    location.credential(reason.to_owned(), None)
 }
 
 /// Returns Credential, SignedHeaders and Signature. Each must appear exactly once.
@@ -438,24 +452,25 @@ fn header_components(text: &str) -> Result<[&str; 3], AuthError> {
             "Credential" => 0,
             "SignedHeaders" => 1,
             "Signature" => 2,
-            _ => return Err(three_components()),
+            _ => return Err(malformed_components()),
         };
         if value.is_empty() || found[slot].replace(value.trim()).is_some() {
-            return Err(three_components());
+            return Err(malformed_components());
         }
     }
+
     match found {
         [Some(credential), Some(signed_headers), Some(signature)] => {
             Ok([credential, signed_headers, signature])
         }
-        _ => Err(three_components()),
+        _ => Err(malformed_components()),
     }
 }
 
-fn three_components() -> AuthError {
+fn malformed_components() -> AuthError {
     let reason = "the authorization header requires three components: Credential, SignedHeaders, \
                   and Signature.";
-    Place::Header.malformed(reason.to_owned(), None)
+    SignatureLocation::Header.malformed(reason.to_owned(), None)
 }
 
 /// Returns the date of a request that is signed in the header, as sent and in milliseconds.
@@ -494,7 +509,7 @@ fn query_parameters(query: &str) -> Result<[Option<String>; 7], AuthError> {
             continue;
         };
         if found[slot].replace(uri::decode(value)).is_some() {
-            return Err(Place::Query
+            return Err(SignatureLocation::Query
                 .malformed(format!("{} may be given only once.", QUERY_NAMES[slot]), None));
         }
     }
@@ -507,10 +522,8 @@ fn check_algorithm(algorithm: &str) -> Result<(), AuthError> {
         "AWS4-ECDSA-P256-SHA256" => {
             Err(AuthError::NotImplemented { what: "AWS4-ECDSA-P256-SHA256 (SigV4A)".to_owned() })
         }
-        _ => {
-            Err(Place::Query
-                .malformed(format!("X-Amz-Algorithm only supports \"{ALGORITHM}\""), None))
-        }
+        _ => Err(SignatureLocation::Query
+            .malformed(format!("X-Amz-Algorithm only supports \"{ALGORITHM}\""), None)),
     }
 }
 
@@ -519,7 +532,9 @@ fn parse_expires(text: &str) -> Result<u64, AuthError> {
                             given X-Amz-Expires must be less than 604800 seconds";
     let digits = text.strip_prefix('-').unwrap_or(text);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(Place::Query.malformed("X-Amz-Expires should be a number".to_owned(), None));
+        return Err(
+            SignatureLocation::Query.malformed("X-Amz-Expires should be a number".to_owned(), None)
+        );
     }
     if digits.len() < text.len() {
         return Err(AuthError::ExpiresOutOfRange { reason: "X-Amz-Expires must be non-negative" });
@@ -541,6 +556,7 @@ fn check_lifetime(
     if request_ms > now_ms.saturating_add(skew_ms) {
         return Err(AuthError::NotYetValid { request_ms, now_ms });
     }
+
     let lifetime_ms = i64::try_from(lifetime_s.saturating_mul(1000)).unwrap_or(i64::MAX);
     let expires_ms = request_ms.saturating_add(lifetime_ms);
     if now_ms >= expires_ms {
@@ -561,6 +577,7 @@ fn query_payload(
     if signed_headers.split(';').any(|name| name == X_AMZ_CONTENT_SHA256) {
         return Ok(header.unwrap_or(Payload::Unsigned));
     }
+
     let payload = parameter.map(Payload::parse).transpose()?.unwrap_or(Payload::Unsigned);
     match header {
         Some(other) if other != payload => {
@@ -573,7 +590,10 @@ fn query_payload(
 /// Returns the names in a list of signed headers, in lower case and sorted. Refuses lists that no
 /// client sends. With repeated names, a small head could make a canonical request of hundreds of
 /// megabytes.
-fn signed_names(signed_headers: &str, place: Place) -> Result<Vec<Cow<'_, str>>, AuthError> {
+fn signed_names(
+    signed_headers: &str,
+    location: SignatureLocation,
+) -> Result<Vec<Cow<'_, str>>, AuthError> {
     let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':');
     let mut names = Vec::with_capacity(16);
     for name in signed_headers.split(';').take(SIGNED_HEADERS_MAX + 1) {
@@ -585,9 +605,12 @@ fn signed_names(signed_headers: &str, place: Place) -> Result<Vec<Cow<'_, str>>,
         });
     }
     names.sort_unstable();
+
     let is_repeated = names.windows(2).any(|pair| pair[0] == pair[1]);
     if names.len() > SIGNED_HEADERS_MAX || is_repeated || !names.iter().all(|name| is_name(name)) {
-        return Err(place.malformed("the list of signed headers is mal-formed.".to_owned(), None));
+        return Err(
+            location.malformed("the list of signed headers is mal-formed.".to_owned(), None)
+        );
     }
     Ok(names)
 }
@@ -599,6 +622,7 @@ fn refuse_unsigned_headers(parts: &Parts, signed_names: &[Cow<'_, str>]) -> Resu
     let is_listed =
         |name: &str| signed_names.binary_search_by(|listed| listed.as_ref().cmp(name)).is_ok();
     let is_exempt = |name: &str| PROXY_HEADERS.contains(&name) || name == X_AMZ_CONTENT_SHA256;
+
     let mut names: Vec<String> = Vec::new();
     if !is_listed("host") {
         names.push("host".to_owned());

@@ -125,6 +125,7 @@ fn chunked_upload() {
         ("authorization", &authorization),
     ];
     let head = parts("PUT", "/examplebucket/chunkObject.txt", &headers);
+
     let wire = example_body(
         [
             "ad80c730a21e5b8d04586a2213dd63b9a0e99e0e2307b0ade35a65485a288648",
@@ -134,6 +135,7 @@ fn chunked_upload() {
         "",
     );
     assert_eq!(wire.len(), 66824);
+
     let mut decoder = authenticate(&head).unwrap().chunk_decoder(&head.headers).unwrap().unwrap();
     let mut data = Vec::new();
     decoder.feed(Bytes::from(wire), &mut data).unwrap();
@@ -143,7 +145,8 @@ fn chunked_upload() {
 
 #[test]
 fn chunked_upload_with_trailer() {
-    let signed = "content-encoding;host;x-amz-content-sha256;x-amz-date;x-amz-decoded-content-length;x-amz-storage-class;x-amz-trailer";
+    let signed = "content-encoding;host;x-amz-content-sha256;x-amz-date;\
+                  x-amz-decoded-content-length;x-amz-storage-class;x-amz-trailer";
     let authorization =
         authorization(signed, "106e2a8a18243abcf37539882f36619c00e2dfc72633413f02d3b74544bfeb8e");
     let headers = [
@@ -157,6 +160,7 @@ fn chunked_upload_with_trailer() {
         ("authorization", &authorization),
     ];
     let head = parts("PUT", "/examplebucket/chunkObject.txt", &headers);
+
     let wire = example_body(
         [
             "b474d8862b1487a5145d686f57f013e54db672cee1c953b3010fb58501ef5aa2",
@@ -164,8 +168,10 @@ fn chunked_upload_with_trailer() {
             "2ca2aba2005185cf7159c6277faf83795951dd77a3a99e6e65d5c9f85863f992",
         ],
         "x-amz-checksum-crc32c:sOO8/Q==\r\n\
-         x-amz-trailer-signature:d81f82fc3505edab99d459891051a732e8730629a2e4a59689829ca17fe2e435\r\n",
+         x-amz-trailer-signature:\
+         d81f82fc3505edab99d459891051a732e8730629a2e4a59689829ca17fe2e435\r\n",
     );
+
     let mut decoder = authenticate(&head).unwrap().chunk_decoder(&head.headers).unwrap().unwrap();
     let mut data = Vec::new();
     decoder.feed(Bytes::from(wire), &mut data).unwrap();

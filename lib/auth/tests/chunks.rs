@@ -16,13 +16,14 @@ const UNSIGNED_TRAILER: &str = "STREAMING-UNSIGNED-PAYLOAD-TRAILER";
 const MODES: [&str; 3] = [SIGNED, SIGNED_TRAILER, UNSIGNED_TRAILER];
 const CRC: (&str, &str) = ("x-amz-checksum-crc32", "AAAAAA==");
 
-type Outcome = Result<(Vec<u8>, Vec<Trailer>), AuthError>;
+type DecodeResult = Result<(Vec<u8>, Vec<Trailer>), AuthError>;
 
 /// Returns a body in `mode`, with a trailer if the mode has one, and the decoder for it.
 fn body(mode: &str, chunks: &[Vec<u8>]) -> (Vec<u8>, ChunkDecoder) {
     let len = chunks.iter().map(|chunk| chunk.len() as u64).sum();
     let names: &[&str] = if mode == SIGNED { &[] } else { &[CRC.0] };
     let (head, seed) = chunked_head(mode, len, names);
+
     let mut framer =
         if mode == UNSIGNED_TRAILER { Framer::unsigned() } else { Framer::signed(&seed) };
     for chunk in chunks {
@@ -32,11 +33,15 @@ fn body(mode: &str, chunks: &[Vec<u8>]) -> (Vec<u8>, ChunkDecoder) {
     if mode != SIGNED {
         framer.trailers(&[CRC]);
     }
+
     let decoder = authenticate(&head).unwrap().chunk_decoder(&head.headers).unwrap().unwrap();
     (framer.end(), decoder)
 }
 
-fn decode<'a>(mut decoder: ChunkDecoder, pieces: impl IntoIterator<Item = &'a [u8]>) -> Outcome {
+fn decode<'a>(
+    mut decoder: ChunkDecoder,
+    pieces: impl IntoIterator<Item = &'a [u8]>,
+) -> DecodeResult {
     let mut data = Vec::new();
     for piece in pieces {
         decoder.feed(Bytes::copy_from_slice(piece), &mut data)?;
@@ -62,6 +67,7 @@ fn every_mode_decodes_however_it_is_cut() {
             assert_eq!(data, chunks.concat(), "{mode} cut at {cut}");
             assert_eq!(trailers.len(), usize::from(mode != SIGNED));
         }
+
         let (_, decoder) = body(mode, &chunks);
         assert_eq!(
             decode(decoder, wire.chunks(1)).unwrap().0,
@@ -107,6 +113,7 @@ fn signed_chunks_cannot_be_reordered_dropped_or_repeated() {
     let (wire, _) = body(SIGNED, &[b"one".to_vec(), b"two".to_vec()]);
     let (one, rest) = wire.split_at(chunk_len);
     let (two, end) = rest.split_at(chunk_len);
+
     for (pieces, code) in [
         (vec![two, one, end], "SignatureDoesNotMatch"),
         (vec![two, end], "SignatureDoesNotMatch"),
@@ -125,6 +132,7 @@ fn framing_of_every_bad_kind_is_refused() {
     let long_line = format!("5;{}\r\n", "x".repeat(CHUNK_LINE_BYTES_MAX));
     let long_trailer = format!("0\r\n{}:{}\r\n\r\n", CRC.0, "A".repeat(TRAILER_LINE_BYTES_MAX));
     let many_trailers = format!("0\r\n{}\r\n", "x-amz-checksum-crc32:AAAAAA==\r\n".repeat(9));
+
     for (wire, len, code) in [
         ("0x5\r\nhello\r\n", 5, "InvalidChunkSizeError"),
         ("+5\r\nhello\r\n", 5, "InvalidChunkSizeError"),
@@ -236,6 +244,7 @@ fn the_head_must_say_how_long_the_data_is() {
         let error = verified.chunk_decoder(&head.headers).unwrap_err();
         assert_eq!((error.status().as_u16(), error.s3_code()), (status, code), "{value}");
     }
+
     head.headers.remove("x-amz-decoded-content-length");
     let error = verified.chunk_decoder(&head.headers).unwrap_err();
     assert_eq!((error.status().as_u16(), error.s3_code()), (411, "MissingContentLength"));
@@ -288,7 +297,8 @@ proptest! {
     fn a_mutated_signed_stream_never_yields_other_data(
         mode in prop::sample::select(vec![SIGNED, SIGNED_TRAILER]),
         chunks in chunks(),
-        mutations in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>(), 0u8..3), 1..4),
+        mutations in
+            prop::collection::vec((any::<prop::sample::Index>(), any::<u8>(), 0u8..3), 1..4),
     ) {
         let (mut wire, decoder) = body(mode, &chunks);
         for (at, byte, kind) in mutations {
@@ -299,6 +309,7 @@ proptest! {
                 _ => { wire.remove(at); }
             }
         }
+
         if let Ok((data, trailers)) = decode(decoder, [&wire[..]]) {
             prop_assert_eq!(data, chunks.concat());
             prop_assert!(trailers.iter().all(|trailer| trailer.value == CRC.1));
@@ -315,6 +326,7 @@ proptest! {
     ) {
         let mut decoder = unsigned_decoder(20);
         let mut data = Vec::new();
+
         let failed = cut(&wire, &lengths)
             .into_iter()
             .any(|piece| decoder.feed(Bytes::copy_from_slice(piece), &mut data).is_err());

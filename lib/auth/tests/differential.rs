@@ -23,23 +23,23 @@ const PATH: &AsciiSet = &STRICT.remove(b'/');
 
 /// A request before it is signed.
 #[derive(Debug, Clone)]
-struct Draft {
+struct UnsignedRequest {
     method: &'static str,
     key: String,
     query: Vec<(String, String)>,
     metadata: Vec<(String, String)>,
     region: &'static str,
-    body: DraftBody,
+    body: RequestPayload,
 }
 
 #[derive(Debug, Clone)]
-enum DraftBody {
+enum RequestPayload {
     Bytes(Vec<u8>),
     Unsigned,
     UnsignedTrailer,
 }
 
-impl Draft {
+impl UnsignedRequest {
     fn uri(&self) -> String {
         let query: Vec<String> = self
             .query
@@ -71,6 +71,7 @@ impl Draft {
             let name = http::HeaderName::try_from(format!("x-amz-meta-{name}")).unwrap();
             request.headers_mut().append(name, value.parse().unwrap());
         }
+
         let mut settings = SigningSettings::default();
         settings.percent_encoding_mode = PercentEncodingMode::Single;
         settings.uri_path_normalization_mode = UriPathNormalizationMode::Disabled;
@@ -81,10 +82,11 @@ impl Draft {
                 settings.expires_in = Some(Duration::from_secs(3600));
                 SignableBody::UnsignedPayload
             }
-            (DraftBody::Bytes(bytes), _) => SignableBody::Bytes(bytes),
-            (DraftBody::Unsigned, _) => SignableBody::UnsignedPayload,
-            (DraftBody::UnsignedTrailer, _) => SignableBody::StreamingUnsignedPayloadTrailer,
+            (RequestPayload::Bytes(bytes), _) => SignableBody::Bytes(bytes),
+            (RequestPayload::Unsigned, _) => SignableBody::UnsignedPayload,
+            (RequestPayload::UnsignedTrailer, _) => SignableBody::StreamingUnsignedPayloadTrailer,
         };
+
         let identity = Credentials::new(ACCESS_KEY, SECRET, None, None, "test").into();
         let params = v4::SigningParams::builder()
             .identity(&identity)
@@ -95,6 +97,7 @@ impl Draft {
             .build()
             .unwrap()
             .into();
+
         let uri = request.uri().to_string();
         let headers =
             request.headers().iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap()));
@@ -105,17 +108,18 @@ impl Draft {
     }
 }
 
-fn draft() -> impl Strategy<Value = Draft> {
+fn draft() -> impl Strategy<Value = UnsignedRequest> {
     let method = prop::sample::select(vec!["GET", "PUT", "HEAD", "DELETE", "POST"]);
     let region = prop::sample::select(vec!["us-east-1", "eu-central-1", "auto", "x"]);
     let text = "[ -~àЖ☃]{0,12}";
     let key = "[ -~àЖ☃/]{0,20}";
     let metadata = prop::collection::vec(("[a-z][a-z0-9-]{0,6}", "[!-~]([ -~]{0,12}[!-~])?"), 0..4);
     let body = prop_oneof![
-        prop::collection::vec(any::<u8>(), 0..40).prop_map(DraftBody::Bytes),
-        Just(DraftBody::Unsigned),
-        Just(DraftBody::UnsignedTrailer),
+        prop::collection::vec(any::<u8>(), 0..40).prop_map(RequestPayload::Bytes),
+        Just(RequestPayload::Unsigned),
+        Just(RequestPayload::UnsignedTrailer),
     ];
+
     (
         method,
         key,
@@ -124,7 +128,7 @@ fn draft() -> impl Strategy<Value = Draft> {
         region,
         body,
     )
-        .prop_map(|(method, key, query, metadata, region, body)| Draft {
+        .prop_map(|(method, key, query, metadata, region, body)| UnsignedRequest {
             method,
             key,
             query,
@@ -167,7 +171,8 @@ proptest! {
             let target = head.uri.path_and_query().unwrap().as_str().to_owned();
             let (path, query) = target.split_once('?').unwrap_or((&target, ""));
             match change {
-                0 => head.method = if head.method == "GET" { "PUT".parse().unwrap() } else { "GET".parse().unwrap() },
+                0 if head.method == "GET" => head.method = http::Method::PUT,
+                0 => head.method = http::Method::GET,
                 1 => head.uri = format!("{path}x?{query}").parse().unwrap(),
                 2 => head.uri = format!("/{path}?{query}").parse().unwrap(),
                 3 => head.uri = format!("{path}?{query}&acl").parse().unwrap(),
@@ -175,6 +180,7 @@ proptest! {
                 5 => { head.headers.append("x-amz-meta-a", "more".parse().unwrap()); }
                 _ => { head.headers.append("x-amz-acl", "public-read".parse().unwrap()); }
             }
+
             let error = authenticate(&head).unwrap_err();
             prop_assert_eq!(error.status(), http::StatusCode::FORBIDDEN, "{}", error);
         }
@@ -211,6 +217,7 @@ fn clients_may_sign_the_bytes_they_send() {
     {
         assert!(authenticate(&signed_head("GET", sent, path, query)).is_ok(), "{sent}");
     }
+
     // A signature is never valid for another resource.
     for (sent, path) in
         [("/b/a%2541", "/b/aA"), ("/b/a/../c", "/b/c"), ("/b//a", "/b/a"), ("/b/a+b", "/b/a%20b")]
@@ -218,6 +225,7 @@ fn clients_may_sign_the_bytes_they_send() {
         let error = authenticate(&signed_head("GET", sent, path, "")).unwrap_err();
         assert_eq!(error.s3_code(), "SignatureDoesNotMatch", "{sent}");
     }
+
     // A plus in a query is a space. A client that signs it as a plus must be refused, not
     // misunderstood.
     for query in ["prefix=a+b", "prefix=a%2Bb"] {

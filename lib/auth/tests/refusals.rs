@@ -38,6 +38,7 @@ fn authorization_headers_of_every_bad_kind() {
     let good = authorization(SIGNED, &"0".repeat(64));
     let replaced = |from: &str, to: &str| good.replace(from, to);
     let malformed = "AuthorizationHeaderMalformed";
+
     for (value, status, code, words) in [
         (good.clone(), 403, "SignatureDoesNotMatch", "does not match"),
         (String::new(), 403, "AccessDenied", "Access Denied"),
@@ -198,6 +199,7 @@ fn presigned(
             .for_each(|(_, old)| *old = (*value).to_owned());
     }
     parameters.retain(|(_, value)| value != "-");
+
     let query: Vec<String> =
         parameters.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let query = query.join("&");
@@ -212,6 +214,7 @@ fn presigned(
 fn presigned_urls_of_every_bad_kind() {
     assert!(authenticate(&presigned(&[], "", &[])).is_ok());
     assert!(authenticate(&presigned(&[("X-Amz-Expires", "604800")], "", &[])).is_ok());
+
     let malformed = "AuthorizationQueryParametersError";
     for (name, value, status, code, words) in [
         ("X-Amz-Expires", "0", 403, "AccessDenied", "Request has expired"),
@@ -234,6 +237,7 @@ fn presigned_urls_of_every_bad_kind() {
     ] {
         assert_refused(&presigned(&[(name, value)], "", &[]), status, code, words);
     }
+
     for (more, status, code, words) in [
         ("&acl", 403, "SignatureDoesNotMatch", ""),
         ("&X-Amz-Expires=60", 400, malformed, "only once"),
@@ -243,6 +247,7 @@ fn presigned_urls_of_every_bad_kind() {
     ] {
         assert_refused(&presigned(&[], more, &[]), status, code, words);
     }
+
     for (name, value) in [
         ("x-amz-acl", "public-read"),
         ("x-amz-copy-source", "b/other"),
@@ -250,6 +255,7 @@ fn presigned_urls_of_every_bad_kind() {
     ] {
         assert_refused(&presigned(&[], "", &[(name, value)]), 403, "AccessDenied", "not signed");
     }
+
     // Repeats what was signed without it.
     assert!(
         authenticate(&presigned(&[], "", &[("x-amz-content-sha256", "UNSIGNED-PAYLOAD")])).is_ok()
@@ -260,6 +266,7 @@ fn presigned_urls_of_every_bad_kind() {
         "InvalidArgument",
         "Only one",
     );
+
     let misnamed = parts("GET", "/b/k?x-amz-signature=00&x-amz-credential=a", &[("host", "h")]);
     assert_refused(&misnamed, 400, malformed, "requires");
 }
@@ -287,6 +294,7 @@ fn anonymous_requests_are_told_apart_from_unbuilt_ways() {
     let anonymous = |method: &str, uri: &str, headers: &[(&str, &str)]| {
         parse(&parts(method, uri, headers), NOW_MS, &Settings::default())
     };
+
     assert!(matches!(
         anonymous("GET", "/b/k?prefix=a", &[]),
         Ok(Presented::Anonymous(Payload::Unsigned))
@@ -295,10 +303,12 @@ fn anonymous_requests_are_told_apart_from_unbuilt_ways() {
         anonymous("PUT", "/b/k", &[("x-amz-content-sha256", "STREAMING-UNSIGNED-PAYLOAD-TRAILER")]),
         Ok(Presented::Anonymous(Payload::StreamingUnsignedTrailer))
     ));
+
     let error =
         anonymous("PUT", "/b/k", &[("x-amz-content-sha256", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD")])
             .unwrap_err();
     assert_eq!(error, AuthError::StreamingUnsignedRequest);
+
     let error = anonymous("GET", "/b", &[("x-amz-security-token", "t")]).unwrap_err();
     assert_eq!(error.s3_code(), "NotImplemented");
     assert!(anonymous("GET", "/b", &[("x-amz-security-token", "")]).is_ok());
@@ -336,8 +346,13 @@ proptest! {
         let glue = if target.contains('?') { '&' } else { '?' };
         let target = match query_credentials {
             false => target,
-            true => format!("{target}{glue}X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=a%2F20130524%2F%2Fs3%2Faws4_request&X-Amz-Date={TIMESTAMP}&X-Amz-Expires=9&X-Amz-SignedHeaders=host&X-Amz-Signature=0"),
+            true => format!(
+                "{target}{glue}X-Amz-Algorithm=AWS4-HMAC-SHA256\
+                 &X-Amz-Credential=a%2F20130524%2F%2Fs3%2Faws4_request&X-Amz-Date={TIMESTAMP}\
+                 &X-Amz-Expires=9&X-Amz-SignedHeaders=host&X-Amz-Signature=0"
+            ),
         };
+
         let Ok(uri) = target.parse::<http::Uri>() else { return Ok(()) };
         let mut head = parts("PUT", "/", &[("host", "h")]);
         head.uri = uri;
@@ -350,6 +365,7 @@ proptest! {
                 head.headers.insert(name, value);
             }
         }
+
         if let Err(error) = authenticate(&head) {
             prop_assert!(error.status().is_client_error() || error.s3_code() == "NotImplemented");
             let _ = (error.to_string(), error.details());

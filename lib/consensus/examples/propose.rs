@@ -52,11 +52,13 @@ async fn propose_until(
         if started >= end_ns {
             return;
         }
+
         let mut command = vec![b'x'; 200];
         // Names spread over the table, as object names do.
         let spread = (round * 64 + proposer).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         command[..8].copy_from_slice(&spread.to_be_bytes());
         command[8..16].copy_from_slice(&round.to_be_bytes());
+
         group.propose(Bytes::from(command)).await.expect("the group takes the command");
         slowest.fetch_max(wire::clock::steady_ns() - started, Ordering::Relaxed);
         done.fetch_add(1, Ordering::Relaxed);
@@ -74,6 +76,7 @@ async fn main() {
         arguments.next().map_or(64, |text| text.parse().expect("IN_FLIGHT is a number"));
     let seconds: u64 =
         arguments.next().map_or(10, |text| text.parse().expect("SECONDS is a number"));
+
     let disk = consensus::directory(&dir).expect("the directory opens");
     let config = GroupConfig::new("bench", disk, uuid::Uuid::from_u128(1));
     let group = Group::open(config, ThreeRows).expect("the directory opens");
@@ -96,6 +99,7 @@ async fn main() {
     for task in tasks {
         task.await.expect("a proposer does not panic");
     }
+
     let elapsed = (wire::clock::steady_ns() - started) as f64 / 1e9;
     let cpu_us = (cpu_ticks() - ticks) as f64 * 10_000.0;
     let count = done.load(Ordering::Relaxed) as f64;

@@ -14,7 +14,8 @@ pub(crate) fn condemn(group: &str, disk: &dyn DiskIo, why: &str) -> ! {
         "{why}: this replica ends and is not opened again; remove it from its group, delete its \
          directory, and let the node join under a new raft id"
     );
-    if let Err(error) = crate::unsound::mark(disk, why) {
+
+    if let Err(error) = crate::quarantine::mark(disk, why) {
         tracing::error!(group, %error, "that it is not to be opened again cannot be noted: do \
                                         not start it");
     }
@@ -31,6 +32,7 @@ pub(crate) fn fatal(group: &str, what: &str, error: &dyn std::error::Error) -> !
         causes.push_str(&error.to_string());
         cause = error.source();
     }
+
     tracing::error!(group, "{what}{causes}; aborting, the next start replays");
     // The reason must be visible even where no subscriber was set.
     if !tracing::dispatcher::has_been_set() && platform::node::current().is_none() {

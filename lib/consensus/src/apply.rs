@@ -3,9 +3,10 @@
 //!
 //! All waiting batches are merged into one redb transaction, which costs more than the rows in it.
 //! It is not durable, because the log already is. A **checkpoint** makes all transactions durable,
-//! on this thread, so that the raft thread never waits for it. It is due after so many rows that it
-//! takes about 20 ms, or more if checkpoints would take a good part of the time, after
-//! `checkpoint_interval`, and when the log wants to recycle a segment.
+//! on this thread, so that the raft thread never waits for it. It is due after
+//! `checkpoint_interval`, when the log wants to recycle a segment, and after a number of rows. That
+//! number is adapted so that a checkpoint takes about 20 ms, or longer if checkpoints would
+//! otherwise take a large share of the time.
 //!
 //! A corrupt row under a sole voter fails the commands that need it and no others. Replicas with
 //! peers stop instead and are rebuilt, because two replicas that answer differently are worse than
@@ -32,10 +33,10 @@ use crate::error::{ProposeError, StoreError};
 use crate::log::CHECKPOINT_ROWS_MAX;
 use crate::machine::{Entry, StateMachine};
 use crate::members::Membership;
-use crate::packet::Mark;
-use crate::shared::{Input, Reply, Shared};
+use crate::packet::StateHashMark;
+use crate::shared::{DriverInput, GroupShared, Reply};
 use crate::state::snapshot::ReceivedSnapshot;
-use crate::state::{Progress, StateFile, put_progress};
+use crate::state::{AppliedProgress, StateFile, put_progress};
 use crate::store::WriteBatch;
 
 /// The maximum number of entries in one transaction. It bounds the dirty pages and how long the
@@ -66,7 +67,7 @@ const CHECKPOINT_SHARE: u64 = 8;
 const CHECKPOINT_ROWS_MIN: u64 = 4096;
 
 /// Committed entries with the replies that wait for them, both by ascending index.
-pub(crate) struct Batch<R> {
+pub(crate) struct CommittedBatch<R> {
     pub(crate) entries: Vec<RaftEntry>,
     pub(crate) replies: VecDeque<(u64, Reply<R>)>,
     /// The membership after each change among the entries, with the index of the change.
@@ -75,7 +76,7 @@ pub(crate) struct Batch<R> {
 
 /// An input of the apply thread.
 pub(crate) enum ApplyInput<R> {
-    Batch(Batch<R>),
+    Batch(CommittedBatch<R>),
     /// Rows from a snapshot replace those of the state.
     Install(Box<ReceivedSnapshot>),
     /// Time has passed, so a checkpoint may be due.
@@ -87,10 +88,10 @@ pub(crate) enum ApplyInput<R> {
 pub(crate) struct Applier<M: StateMachine> {
     pub(crate) machine: M,
     pub(crate) state: StateFile,
-    pub(crate) progress: Progress,
-    pub(crate) raft: WeakSender<Input<M::Reply>>,
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) pace: Pace,
+    pub(crate) progress: AppliedProgress,
+    pub(crate) raft: WeakSender<DriverInput<M::Reply>>,
+    pub(crate) shared: Arc<GroupShared>,
+    pub(crate) schedule: CheckpointSchedule,
     /// All replicas note their state hash at every index that is a multiple of this.
     pub(crate) mark_entries: u64,
     /// Changes of membership among the entries that are being applied.
@@ -98,7 +99,7 @@ pub(crate) struct Applier<M: StateMachine> {
 }
 
 /// When the next checkpoint is due.
-pub(crate) struct Pace {
+pub(crate) struct CheckpointSchedule {
     interval_ns: u64,
     rows_min: u64,
     /// Rows between checkpoints, as adapted.
@@ -109,12 +110,13 @@ pub(crate) struct Pace {
     since_ns: Option<u64>,
 }
 
-type Outcome<R> = Result<R, ProposeError>;
+type ProposalResult<R> = Result<R, ProposeError>;
 
 impl<M: StateMachine> Applier<M> {
     /// Processes all waiting inputs. Breaks after a stop, with everything durable.
     pub(crate) fn step(&mut self, inputs: &mut Vec<ApplyInput<M::Reply>>) -> ControlFlow<()> {
         let _guard = AbortOnPanic;
+
         // The inbox has room again, and the raft thread can fill it in the meantime.
         if self.shared.backlogged.swap(false, Ordering::AcqRel) {
             self.wake_raft();
@@ -122,8 +124,10 @@ impl<M: StateMachine> Applier<M> {
         if self.progress.installed && self.shared.log_reset.swap(false, Ordering::AcqRel) {
             self.clear_installed();
         }
+
+        // Merge the waiting batches into as few transactions as the limits allow.
         let mut stop = false;
-        let mut merged = Batch::empty();
+        let mut merged = CommittedBatch::empty();
         let mut bytes = 0;
         for input in inputs.drain(..) {
             match input {
@@ -136,7 +140,7 @@ impl<M: StateMachine> Applier<M> {
                 ApplyInput::Install(received) => {
                     // The snapshot contains the entries before it, but their proposers may wait for
                     // an answer.
-                    self.apply_batch(std::mem::replace(&mut merged, Batch::empty()));
+                    self.apply_batch(std::mem::replace(&mut merged, CommittedBatch::empty()));
                     bytes = 0;
                     self.install(*received);
                 }
@@ -144,16 +148,18 @@ impl<M: StateMachine> Applier<M> {
                 ApplyInput::Stop => stop = true,
             }
             if merged.entries.len() >= TRANSACTION_ENTRIES_MAX || bytes >= TRANSACTION_BYTES_MAX {
-                self.apply_batch(std::mem::replace(&mut merged, Batch::empty()));
-                self.pace.note_log(std::mem::take(&mut bytes));
+                self.apply_batch(std::mem::replace(&mut merged, CommittedBatch::empty()));
+                self.schedule.note_log(std::mem::take(&mut bytes));
             }
         }
         self.apply_batch(merged);
-        self.pace.note_log(bytes);
+        self.schedule.note_log(bytes);
+
         let wanted = self.shared.checkpoint_wanted.swap(false, Ordering::AcqRel);
-        if stop || wanted || self.pace.is_due(wire::clock::steady_ns()) {
+        if stop || wanted || self.schedule.is_due(wire::clock::steady_ns()) {
             self.checkpoint();
         }
+
         if stop {
             self.shared.close();
             return ControlFlow::Break(());
@@ -163,9 +169,10 @@ impl<M: StateMachine> Applier<M> {
 
     /// Applies a batch in pieces, which end at the indices where all replicas note their state
     /// hash.
-    fn apply_batch(&mut self, batch: Batch<M::Reply>) {
-        let Batch { entries, mut replies, changes } = batch;
+    fn apply_batch(&mut self, batch: CommittedBatch<M::Reply>) {
+        let CommittedBatch { entries, mut replies, changes } = batch;
         self.changes.extend(changes);
+
         let mut rest = &entries[..];
         while let Some(first) = rest.first() {
             let to_mark = (self.mark_entries - first.index % self.mark_entries) % self.mark_entries;
@@ -174,10 +181,15 @@ impl<M: StateMachine> Applier<M> {
             let later = replies.partition_point(|(index, _)| *index <= last);
             let later = replies.split_off(later);
             self.apply(piece, std::mem::replace(&mut replies, later));
+
             if last.is_multiple_of(self.mark_entries) {
                 let hash = self.progress.state_hash;
                 let hash = ((hash >> 64) as u64, hash as u64);
-                self.shared.note_mark(Mark { raft_id: self.shared.raft_id, index: last, hash });
+                self.shared.note_mark(StateHashMark {
+                    raft_id: self.shared.raft_id,
+                    index: last,
+                    hash,
+                });
             }
             rest = behind;
         }
@@ -196,17 +208,22 @@ impl<M: StateMachine> Applier<M> {
             }
             Err(error) => fatal(&self.shared.name, "cannot apply", &error),
         };
+
         wire::failpoint::hit("consensus_batch_applied");
         self.publish(started, entries.len());
-        answer(entries, outcomes, replies);
+        send_replies(entries, outcomes, replies);
     }
 
     /// Applies entries in one transaction. After an error none of them is in the rows.
-    fn transact(&mut self, entries: &[RaftEntry]) -> Result<Vec<Outcome<M::Reply>>, StoreError> {
+    fn transact(
+        &mut self,
+        entries: &[RaftEntry],
+    ) -> Result<Vec<ProposalResult<M::Reply>>, StoreError> {
         let sole_voter = self.is_sole_voter();
         let txn = self.state.begin()?;
         let mut batch = WriteBatch::new(&txn, M::TABLES, self.progress.state_hash)
-            .beside_damage(self.state.database().health());
+            .with_health(self.state.database().health());
+
         let mut outcomes = Vec::with_capacity(entries.len());
         for entry in entries {
             // The entry that raft logs at the start of a term is not a command, nor is a change of
@@ -215,6 +232,7 @@ impl<M: StateMachine> Applier<M> {
                 outcomes.push(Err(ProposeError::Unknown));
                 continue;
             }
+
             batch.begin_entry();
             let command = Entry { index: entry.index, term: entry.term, command: &entry.data };
             outcomes.push(match self.machine.apply(&mut batch, command) {
@@ -226,6 +244,7 @@ impl<M: StateMachine> Applier<M> {
                 Err(error) => return Err(error),
             });
         }
+
         self.machine.finish_batch(&mut batch)?;
         let (state_hash, written) = (batch.state_hash(), batch.written());
         drop(batch);
@@ -247,30 +266,32 @@ impl<M: StateMachine> Applier<M> {
             entries[0].index == self.progress.applied_index + 1,
             "entries are applied in order, each once"
         );
+
         while self.changes.front().is_some_and(|(index, _)| *index <= last.index) {
             let (_, membership) = self.changes.pop_front().expect("looked at above");
             self.progress.conf_state = membership.conf_state;
             self.progress.members = membership.members.into_values().collect();
             self.progress.former = membership.former;
         }
+
         self.progress.applied_index = last.index;
         self.progress.applied_term = last.term;
         self.progress.state_hash = state_hash;
         // The planted bug: the index of this batch is only written with the next batch.
         put_progress(&txn, before.as_ref().unwrap_or(&self.progress))?;
         txn.commit()?;
-        self.pace.note_rows(written, wire::clock::steady_ns());
+        self.schedule.note_rows(written, wire::clock::steady_ns());
         Ok(())
     }
 
     /// Applies each entry on its own after a batch met a corrupt row, so that only the entries that
     /// need the row fail.
-    fn apply_singly(&mut self, entries: &[RaftEntry]) -> Vec<Outcome<M::Reply>> {
+    fn apply_singly(&mut self, entries: &[RaftEntry]) -> Vec<ProposalResult<M::Reply>> {
         self.reset_machine();
         entries.iter().map(|entry| self.apply_alone(entry)).collect()
     }
 
-    fn apply_alone(&mut self, entry: &RaftEntry) -> Outcome<M::Reply> {
+    fn apply_alone(&mut self, entry: &RaftEntry) -> ProposalResult<M::Reply> {
         let alone = std::slice::from_ref(entry);
         match self.transact(alone) {
             Ok(mut outcomes) => outcomes.pop().expect("one entry has one outcome"),
@@ -297,7 +318,12 @@ impl<M: StateMachine> Applier<M> {
 
     fn corrupt(&self, index: u64, table: &'static str, row_key: Vec<u8>) -> ProposeError {
         self.shared.metrics.corrupt_rows.increment(1);
-        tracing::error!(group = %self.shared.name, index, table, "a command needs a corrupt row and fails");
+        tracing::error!(
+            group = %self.shared.name,
+            index,
+            table,
+            "a command needs a corrupt row and fails"
+        );
         ProposeError::Corrupt { table, row_key }
     }
 
@@ -310,7 +336,7 @@ impl<M: StateMachine> Applier<M> {
 
     /// Makes the progress visible to everyone before the replies go out.
     fn publish(&self, started: u64, count: usize) {
-        let Progress { applied_index, applied_term, state_hash, .. } = self.progress;
+        let AppliedProgress { applied_index, applied_term, state_hash, .. } = self.progress;
         let shared = &self.shared;
         shared.expire_view();
         {
@@ -319,10 +345,12 @@ impl<M: StateMachine> Applier<M> {
             status.state_hash = state_hash;
         }
         shared.applied_index.store(applied_index, Ordering::Release);
+
         // Reads may wait for this.
         if shared.note_applied_term(applied_term) {
             self.wake_raft();
         }
+
         let metrics = &shared.metrics;
         metrics.applied_index.set(applied_index as f64);
         metrics.apply_batch_entries.record(count as f64);
@@ -330,17 +358,19 @@ impl<M: StateMachine> Applier<M> {
     }
 
     fn checkpoint(&mut self) {
-        if !self.pace.is_dirty() {
+        if !self.schedule.is_dirty() {
             return;
         }
+
         let started = wire::clock::steady_ns();
         wire::failpoint::hit("consensus_checkpoint_begun");
         if let Err(error) = self.state.checkpoint() {
             fatal(&self.shared.name, "cannot make a checkpoint", &error);
         }
         wire::failpoint::hit("consensus_checkpoint_done");
+
         let took = wire::clock::steady_ns() - started;
-        self.pace.adapt(took, started);
+        self.schedule.adapt(took, started);
         let index = self.progress.applied_index;
         self.shared.status.lock().checkpoint_index = index;
         self.shared.checkpoint_index.store(index, Ordering::Release);
@@ -356,11 +386,13 @@ impl<M: StateMachine> Applier<M> {
             Ok((state, progress)) => (self.state, self.progress) = (state, progress),
             Err(error) => fatal(&self.shared.name, "cannot take a snapshot over", &error),
         }
+
         self.changes.clear();
-        self.pace.restart();
+        self.schedule.restart();
         self.reset_machine();
         self.shared.replace_db(Arc::clone(self.state.database()));
-        let Progress { applied_index, state_hash, .. } = self.progress;
+
+        let AppliedProgress { applied_index, state_hash, .. } = self.progress;
         {
             let mut status = self.shared.status.lock();
             (status.applied_index, status.checkpoint_index) = (applied_index, applied_index);
@@ -370,6 +402,7 @@ impl<M: StateMachine> Applier<M> {
         self.shared.checkpoint_index.store(applied_index, Ordering::Release);
         self.shared.metrics.applied_index.set(applied_index as f64);
         self.shared.metrics.checkpoint_index.set(applied_index as f64);
+
         // This comes last, because the raft thread then continues.
         self.shared.installed_index.store(applied_index, Ordering::Release);
         self.wake_raft();
@@ -384,20 +417,20 @@ impl<M: StateMachine> Applier<M> {
     /// Wakes the raft thread. If its inbox is full, it is awake already.
     fn wake_raft(&self) {
         if let Some(raft) = self.raft.upgrade() {
-            let _ = raft.try_send(Input::Wake);
+            let _ = raft.try_send(DriverInput::Wake);
         }
     }
 }
 
-impl<R> Batch<R> {
+impl<R> CommittedBatch<R> {
     fn empty() -> Self {
-        Batch { entries: Vec::new(), replies: VecDeque::new(), changes: Vec::new() }
+        CommittedBatch { entries: Vec::new(), replies: VecDeque::new(), changes: Vec::new() }
     }
 }
 
-fn answer<R>(
+fn send_replies<R>(
     entries: &[RaftEntry],
-    outcomes: Vec<Outcome<R>>,
+    outcomes: Vec<ProposalResult<R>>,
     mut replies: VecDeque<(u64, Reply<R>)>,
 ) {
     for (entry, outcome) in entries.iter().zip(outcomes) {
@@ -414,10 +447,10 @@ fn seconds(nanoseconds: u64) -> f64 {
     Duration::from_nanos(nanoseconds).as_secs_f64()
 }
 
-impl Pace {
+impl CheckpointSchedule {
     /// Makes a checkpoint due every `interval` and, at first, every `rows` rows.
     pub(crate) fn new(interval: Duration, rows: u64) -> Self {
-        Pace {
+        CheckpointSchedule {
             interval_ns: interval.as_nanos() as u64,
             rows_min: rows.min(CHECKPOINT_ROWS_MIN),
             rows_due: rows,
@@ -452,6 +485,7 @@ impl Pace {
         let worked_ns = self.since_ns.map_or(0, |since| started_ns.saturating_sub(since));
         let came_by_rows = self.rows >= self.rows_due;
         let share = |parts: u64| took_ns.saturating_mul(parts) > worked_ns.saturating_add(took_ns);
+
         if came_by_rows && share(CHECKPOINT_SHARE) {
             self.rows_due = self.rows_due.saturating_mul(2).min(CHECKPOINT_ROWS_MAX);
         } else if took_ns > CHECKPOINT_LONG_NS && !share(2 * CHECKPOINT_SHARE) {
@@ -463,6 +497,7 @@ impl Pace {
         } else if took_ns < CHECKPOINT_SHORT_NS && came_by_rows {
             self.rows_due = (self.rows_due + self.rows_due / 4 + 1).min(CHECKPOINT_ROWS_MAX);
         }
+
         self.restart();
     }
 
@@ -480,60 +515,67 @@ mod tests {
 
     #[test]
     fn checkpoints_come_by_rows_bytes_and_time() {
-        let mut pace = Pace::new(Duration::from_secs(5), 10_000);
-        assert!(!pace.is_dirty());
-        pace.note_rows(9_999, 7);
-        assert!(!pace.is_due(8));
-        assert!(pace.is_due(5_000_000_007));
-        pace.note_rows(1, 9);
-        assert!(pace.is_due(9));
-        pace.adapt(15_000_000, 1_000_000_000);
-        assert!(!pace.is_dirty() && !pace.is_due(u64::MAX));
-        pace.note_log(CHECKPOINT_LOG_BYTES);
-        assert!(pace.is_due(0));
+        let mut schedule = CheckpointSchedule::new(Duration::from_secs(5), 10_000);
+        assert!(!schedule.is_dirty());
+        schedule.note_rows(9_999, 7);
+        assert!(!schedule.is_due(8));
+        assert!(schedule.is_due(5_000_000_007));
+        schedule.note_rows(1, 9);
+        assert!(schedule.is_due(9));
+
+        schedule.adapt(15_000_000, 1_000_000_000);
+        assert!(!schedule.is_dirty() && !schedule.is_due(u64::MAX));
+        schedule.note_log(CHECKPOINT_LOG_BYTES);
+        assert!(schedule.is_due(0));
     }
 
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
     fn long_checkpoints_come_sooner_and_short_ones_later() {
-        let mut pace = Pace::new(Duration::from_secs(5), 10_000);
-        pace.note_rows(10_000, 0);
-        pace.adapt(40_000_000, SECOND);
-        assert_eq!(pace.rows_due, 5_000);
+        let mut schedule = CheckpointSchedule::new(Duration::from_secs(5), 10_000);
+        schedule.note_rows(10_000, 0);
+        schedule.adapt(40_000_000, SECOND);
+        assert_eq!(schedule.rows_due, 5_000);
+
         for _ in 0..9 {
-            pace.note_rows(5_000, 0);
-            pace.adapt(400_000_000, 60 * SECOND);
+            schedule.note_rows(5_000, 0);
+            schedule.adapt(400_000_000, 60 * SECOND);
         }
-        assert_eq!(pace.rows_due, CHECKPOINT_ROWS_MIN);
-        pace.note_rows(CHECKPOINT_ROWS_MIN, 0);
-        pace.adapt(5_000_000, SECOND);
-        assert!(pace.rows_due > CHECKPOINT_ROWS_MIN);
-        let before = pace.rows_due;
+        assert_eq!(schedule.rows_due, CHECKPOINT_ROWS_MIN);
+
+        schedule.note_rows(CHECKPOINT_ROWS_MIN, 0);
+        schedule.adapt(5_000_000, SECOND);
+        assert!(schedule.rows_due > CHECKPOINT_ROWS_MIN);
+
+        let before = schedule.rows_due;
         // A checkpoint that the interval forced says nothing about how many rows would fit.
-        pace.note_rows(1, 0);
-        pace.adapt(5_000_000, SECOND);
-        assert_eq!(pace.rows_due, before);
+        schedule.note_rows(1, 0);
+        schedule.adapt(5_000_000, SECOND);
+        assert_eq!(schedule.rows_due, before);
     }
 
     #[test]
     fn checkpoints_that_take_much_of_the_time_come_later() {
-        let mut pace = Pace::new(Duration::from_secs(5), 10_000);
-        pace.note_rows(10_000, 0);
-        pace.adapt(400_000_000, SECOND);
-        assert_eq!(pace.rows_due, 20_000);
+        let mut schedule = CheckpointSchedule::new(Duration::from_secs(5), 10_000);
+        schedule.note_rows(10_000, 0);
+        schedule.adapt(400_000_000, SECOND);
+        assert_eq!(schedule.rows_due, 20_000);
+
         // It is long but does not take too much of the time. The pace stays as it is, so that it
         // does not swing.
-        pace.note_rows(20_000, 0);
-        pace.adapt(400_000_000, 4 * SECOND);
-        assert_eq!(pace.rows_due, 20_000);
-        pace.note_rows(20_000, 0);
-        pace.adapt(400_000_000, 20 * SECOND);
-        assert_eq!(pace.rows_due, 10_000);
+        schedule.note_rows(20_000, 0);
+        schedule.adapt(400_000_000, 4 * SECOND);
+        assert_eq!(schedule.rows_due, 20_000);
+
+        schedule.note_rows(20_000, 0);
+        schedule.adapt(400_000_000, 20 * SECOND);
+        assert_eq!(schedule.rows_due, 10_000);
+
         for _ in 0..20 {
-            pace.note_rows(CHECKPOINT_ROWS_MAX, 0);
-            pace.adapt(SECOND, SECOND);
+            schedule.note_rows(CHECKPOINT_ROWS_MAX, 0);
+            schedule.adapt(SECOND, SECOND);
         }
-        assert_eq!(pace.rows_due, CHECKPOINT_ROWS_MAX);
+        assert_eq!(schedule.rows_due, CHECKPOINT_ROWS_MAX);
     }
 }

@@ -41,7 +41,7 @@ use crate::error::{RestoreError, SnapshotError};
 use crate::group::open::{create_log, open_reserve, state_config};
 use crate::machine::StateMachine;
 use crate::peer::SnapshotStream;
-use crate::replica::Replica;
+use crate::replica::ReplicaDir;
 use crate::state::snapshot::{
     ReceiverSlot, SNAPSHOT_HEAD_BYTES_MAX, SNAPSHOT_PIECE_BYTES, SnapshotHead, SnapshotReceiver,
     SnapshotSource,
@@ -130,6 +130,7 @@ impl Backup {
                 let piece = backup.next_piece();
                 (backup, piece)
             });
+
             let failed = |error: &dyn std::error::Error| {
                 Failure::new(Status::Internal, format!("the backup cannot be read: {error}"))
             };
@@ -158,35 +159,39 @@ pub fn restore<M: StateMachine>(
         return Err(RestoreError::Group { found: manifest.group, expected: config.name.clone() });
     }
     let info = info_of(manifest, &head);
+
     let me = config.me();
     // A group of one process has no peers, which could mistake its new life for the old one.
     let was_alone = head.conf_state.voters == [me.raft_id] && head.members.len() <= 1;
     let is_alone = config.member.is_none() && config.voters.is_empty() && !config.join && was_alone;
-    let is_taken = head.former.contains(&me.raft_id)
+    let is_reused = head.former.contains(&me.raft_id)
         || head
             .members
             .iter()
             .any(|old| old.raft_id == me.raft_id || old.incarnation == me.incarnation);
-    if is_taken && !is_alone {
-        return Err(RestoreError::Taken { raft_id: me.raft_id });
+    if is_reused && !is_alone {
+        return Err(RestoreError::IdReused { raft_id: me.raft_id });
     }
+
+    // The new replica is the only voter, and its indexes continue above those of the lost group.
     head.conf_state = ConfState { voters: vec![me.raft_id], ..ConfState::default() };
     let gone = head.members.iter().map(|old| old.raft_id).filter(|raft_id| *raft_id != me.raft_id);
     head.former.extend(gone);
     head.members = vec![me];
     head.applied_index =
         head.applied_index.max(wire::clock::now_ms().saturating_mul(ENTRIES_PER_MS));
-    let replica = Replica::lock(&config.disk)?;
+
+    let replica = ReplicaDir::lock(&config.disk)?;
     if replica.exists()? {
         return Err(RestoreError::NotEmpty { dir: PathBuf::from(config.disk.name()) });
     }
-    replica.create(config.identity(), || fill::<M>(config, head, file))?;
+    replica.create(config.identity(), || write_replica_files::<M>(config, head, file))?;
     Ok(info)
 }
 
 /// Writes the files of a restored replica. Its log is empty. The first start resets it, because the
 /// state has the mark.
-fn fill<M: StateMachine>(
+fn write_replica_files<M: StateMachine>(
     config: &GroupConfig,
     head: SnapshotHead,
     file: &mut dyn Read,
@@ -194,6 +199,7 @@ fn fill<M: StateMachine>(
     let reserve = open_reserve(config)?;
     let state = state_config::<M>(config, &reserve);
     let mut receiver = SnapshotReceiver::begin(state, &ReceiverSlot::default(), head, 0)?;
+
     let mut piece = vec![0; SNAPSHOT_PIECE_BYTES];
     loop {
         match file.read(&mut piece)? {
@@ -201,6 +207,7 @@ fn fill<M: StateMachine>(
             count => receiver.push(&piece[..count])?,
         }
     }
+
     let (state, mut progress) = receiver.finish()?.install()?;
     let amended = state.amend(&mut progress, |batch| M::restored(batch, wire::clock::now_ms()));
     amended.map_err(SnapshotError::from)?;
@@ -237,6 +244,7 @@ fn read_preface(file: &mut dyn Read) -> Result<(Manifest, SnapshotHead), Restore
     if length > MANIFEST_BYTES_MAX {
         return Err(RestoreError::NoBackup);
     }
+
     checked.extend(read_exactly(file, length)?);
     let crc = read_exactly(file, 4)?;
     if crc_fast::crc32_iscsi(&checked) != word(0, &crc) {
@@ -244,6 +252,7 @@ fn read_preface(file: &mut dyn Read) -> Result<(Manifest, SnapshotHead), Restore
     }
     let manifest =
         message_pack::decode(&checked[PREFIX_SIZE..]).map_err(|_| RestoreError::NoBackup)?;
+
     let length = word(0, &read_exactly(file, 4)?) as usize;
     if length > SNAPSHOT_HEAD_BYTES_MAX {
         return Err(RestoreError::NoBackup);

@@ -12,7 +12,7 @@ use wire::group::Member;
 use wire::host::HostPort;
 
 use crate::error::OpenError;
-use crate::log::Identity;
+use crate::log::ReplicaIdentity;
 use crate::marker::Marker;
 use crate::peer::PeerTransport;
 
@@ -25,9 +25,9 @@ const BATCH_BYTES_MAX: u64 = 4 << 20;
 /// Allowed bytes of a segment. It holds its header and some commands, and its offsets are 32-bit.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=1 << 30;
 
-/// Entries kept for peers that are behind. A busy group logs as many while one of its replicas
-/// restarts: a minute or two at 1,000 commands a second, some 50 MiB. A peer that was away for
-/// longer gets a snapshot.
+/// The number of entries kept for peers that are behind. A busy group logs this many while one of
+/// its replicas restarts: a minute or two at 1,000 commands a second, some 50 MiB. A peer that was
+/// away for longer gets a snapshot.
 const LOG_KEEP_ENTRIES: u64 = 100_000;
 
 /// How a group is opened.
@@ -73,7 +73,7 @@ pub struct GroupConfig {
     pub voters: Vec<Member>,
     /// A fresh directory waits to be added to an existing group.
     pub join: bool,
-    /// The way to peers. `None` if there are none.
+    /// The network to its peers. `None` if there are none.
     pub transport: Option<Arc<dyn PeerTransport>>,
     /// The length of a tick: a heartbeat every tick, an election after ten to twenty. If it is
     /// zero, time passes only by [`Group::tick`](crate::Group::tick). Default 100 ms.
@@ -81,8 +81,8 @@ pub struct GroupConfig {
     /// The number of entries between two comparisons of the replicas' state. The same everywhere.
     /// Default 10,000.
     pub state_hash_entries: u64,
-    /// Where it is noted that this replica has lived, so that it never begins anew. `None` for
-    /// nowhere.
+    /// Where a marker file records that this replica has run, so that it never starts again with an
+    /// empty directory. `None` if no marker is kept.
     pub marker: Option<Marker>,
     /// Entries that stay in the log for peers that are behind. Default 100,000.
     pub log_keep_entries: u64,
@@ -145,6 +145,7 @@ impl GroupConfig {
         if self.state_hash_entries == 0 {
             return refuse("state hashes are compared every entry or less often");
         }
+
         let mut ids: Vec<u64> = self.voters.iter().map(|voter| voter.raft_id).collect();
         ids.sort_unstable();
         if ids.contains(&0) || ids.windows(2).any(|pair| pair[0] == pair[1]) {
@@ -189,8 +190,8 @@ impl GroupConfig {
         }
     }
 
-    pub(crate) fn identity(&self) -> Identity {
-        Identity { cluster_id: self.cluster_id, raft_id: self.raft_id }
+    pub(crate) fn identity(&self) -> ReplicaIdentity {
+        ReplicaIdentity { cluster_id: self.cluster_id, raft_id: self.raft_id }
     }
 
     pub(crate) fn batch_bytes_max(&self) -> usize {

@@ -7,7 +7,8 @@
 //!
 //! ```text
 //!  ready --> a leader's messages leave --> append entries, then hard state --> fdatasync
-//!        --> messages that promise what is durable now --> advance_append --> committed --> apply thread
+//!        --> messages that promise what is durable now --> advance_append --> committed
+//!        --> apply thread
 //! ```
 //!
 //! The driver is a step over inputs. It waits for nothing and reads no timer, because ticks are
@@ -27,15 +28,15 @@
 //!
 //! Not here: what is on disk (see `log`), replies of applied commands (see `apply`).
 
+mod admission;
 mod clocks;
-mod deaf;
-mod greetings;
 mod install;
-mod marks;
 mod membership;
-mod room;
+mod partition;
+mod probes;
 mod routes;
 mod snapshots;
+mod state_hashes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -53,28 +54,28 @@ use uuid::Uuid;
 use wire::group::Member;
 
 use crate::abort::AbortOnPanic;
-use crate::apply::{ApplyInput, Batch};
+use crate::apply::{ApplyInput, CommittedBatch};
 use crate::error::ProposeError;
 use crate::group::Priority;
 use crate::log::entry_record_size;
 use crate::members::Membership;
-use crate::packet::{Head, Packet, encode};
+use crate::packet::{Packet, PacketHead, encode};
 use crate::peer::PeerTransport;
-use crate::reads::Reads;
-use crate::shared::{Input, Proposal, Reply, Shared};
+use crate::reads::ReadIndexQueue;
+use crate::shared::{DriverInput, GroupShared, Proposal, Reply};
 use crate::space::Admission;
 use crate::storage::LogStore;
 
-use clocks::Clocks;
-use install::Installing;
-use marks::Marks;
-use membership::{Changing, Transferring};
-use routes::Routes;
-use snapshots::Sends;
+use clocks::PeerClocks;
+use install::PendingInstall;
+use membership::{LeaderTransfer, PendingConfChange};
+use routes::PeerRoutes;
+use snapshots::SnapshotTransfers;
+use state_hashes::StateHashes;
 
-pub(crate) use install::Install;
-pub(crate) use room::Room;
-pub(crate) use snapshots::SendEvent;
+pub(crate) use admission::AdmissionControl;
+pub(crate) use install::InstallRequest;
+pub(crate) use snapshots::SnapshotEvent;
 
 /// The maximum number of commands in one append. It bounds how long the first one waits.
 const BATCH_ENTRIES_MAX: usize = 1024;
@@ -88,21 +89,21 @@ pub(crate) const APPLY_INBOX: usize = 4;
 const OUTBOX_LONG: usize = 16;
 
 /// Ticks after which a read times out that no quorum has confirmed.
-const READ_TICKS: u64 = 30;
+const READ_TIMEOUT_TICKS: u64 = 30;
 
 /// Ticks that a proposer waits for the outcome after its leader lost leadership. Then the outcome
 /// is unknown.
-const ORPHAN_TICKS: u64 = 20;
+const ORPHAN_TIMEOUT_TICKS: u64 = 20;
 
 /// A proposal whose entry is in the log but not committed yet.
-struct Pending<R> {
+struct PendingProposal<R> {
     index: u64,
     term: u64,
     reply: Reply<R>,
 }
 
-/// The replica's identity, its way to peers, and its limits.
-pub(crate) struct Place {
+/// The replica's identity, its transport, and its limits.
+pub(crate) struct DriverConfig {
     pub(crate) me: Member,
     pub(crate) cluster_id: Uuid,
     pub(crate) transport: Option<Arc<dyn PeerTransport>>,
@@ -118,41 +119,41 @@ pub(crate) struct Place {
 pub(crate) struct Driver<R> {
     node: RawNode<LogStore>,
     /// For tasks that report back.
-    inbox: WeakSender<Input<R>>,
+    inbox: WeakSender<DriverInput<R>>,
     /// `None` once the apply thread was told to stop.
     apply: Option<Sender<ApplyInput<R>>>,
-    shared: Arc<Shared>,
-    room: Room,
-    place: Place,
+    shared: Arc<GroupShared>,
+    admission: AdmissionControl,
+    config: DriverConfig,
     membership: Membership,
-    routes: Routes,
+    routes: PeerRoutes,
     /// The tick at which this replica last became leader.
     leads_since: u64,
     /// The last term in which this replica asked another one to lead because no quorum answered.
-    yielded_in: u64,
-    /// Taken from the inbox and not proposed yet. The tickets limit their number.
+    partitioned_term: u64,
+    /// Taken from the inbox and not proposed yet. The permits limit their number.
     waiting: VecDeque<Proposal<R>>,
-    pending: VecDeque<Pending<R>>,
+    pending: VecDeque<PendingProposal<R>>,
     /// Proposals from terms in which this replica was leader, with the tick at which their outcome
     /// becomes unknown.
     orphans: BTreeMap<(u64, u64), (Reply<R>, u64)>,
-    reads: Reads,
-    changing: Option<Changing>,
-    transferring: Option<Transferring>,
-    sends: Sends,
-    clocks: Clocks,
-    installing: Option<Installing>,
+    reads: ReadIndexQueue,
+    pending_change: Option<PendingConfChange>,
+    leader_transfer: Option<LeaderTransfer>,
+    snapshots: SnapshotTransfers,
+    clocks: PeerClocks,
+    installing: Option<PendingInstall>,
     /// Committed batches that the apply thread has no room for.
-    outbox: VecDeque<Batch<R>>,
+    outbox: VecDeque<CommittedBatch<R>>,
     /// Ticks since the start.
     now: u64,
     /// Term, role and leader as last seen.
     seen: (u64, StateRole, u64),
     /// Ticks until this replica calls an election.
     election_ticks: usize,
-    marks: Marks,
+    marks: StateHashes,
     /// The tick after which a stop no longer waits for another leader.
-    stop_by: Option<u64>,
+    stop_deadline: Option<u64>,
     rolls_seen: u64,
     checkpoint_seen: u64,
 }
@@ -160,50 +161,52 @@ pub(crate) struct Driver<R> {
 impl<R: Send + 'static> Driver<R> {
     pub(crate) fn new(
         node: RawNode<LogStore>,
-        inbox: WeakSender<Input<R>>,
+        inbox: WeakSender<DriverInput<R>>,
         apply: Sender<ApplyInput<R>>,
-        shared: Arc<Shared>,
-        room: Room,
-        place: Place,
+        shared: Arc<GroupShared>,
+        admission: AdmissionControl,
+        config: DriverConfig,
     ) -> Self {
         let membership = Membership::clone(&shared.membership.lock());
         let seen = (node.raft.term, node.raft.state, node.raft.leader_id);
-        let election_ticks = place.election_ticks;
+        let election_ticks = config.election_ticks;
+
         let mut driver = Driver {
             node,
             inbox,
             apply: Some(apply),
             shared,
-            room,
-            place,
+            admission,
+            config,
             membership,
-            routes: Routes::default(),
+            routes: PeerRoutes::default(),
             leads_since: 0,
-            yielded_in: 0,
+            partitioned_term: 0,
             waiting: VecDeque::new(),
             pending: VecDeque::new(),
             orphans: BTreeMap::new(),
-            reads: Reads::default(),
-            changing: None,
-            transferring: None,
-            sends: Sends::default(),
-            clocks: Clocks::default(),
+            reads: ReadIndexQueue::default(),
+            pending_change: None,
+            leader_transfer: None,
+            snapshots: SnapshotTransfers::default(),
+            clocks: PeerClocks::default(),
             installing: None,
             outbox: VecDeque::new(),
             now: 0,
             seen,
             election_ticks,
-            marks: Marks::default(),
-            stop_by: None,
+            marks: StateHashes::default(),
+            stop_deadline: None,
             rolls_seen: 0,
             checkpoint_seen: 0,
         };
-        driver.draw_timeout();
+
+        driver.randomize_election_timeout();
         driver.publish_members();
         driver
     }
 
-    pub(crate) fn shared(&self) -> Arc<Shared> {
+    pub(crate) fn shared(&self) -> Arc<GroupShared> {
         Arc::clone(&self.shared)
     }
 
@@ -213,11 +216,13 @@ impl<R: Send + 'static> Driver<R> {
         let conf_state = &self.membership.conf_state;
         let alone =
             conf_state.voters == [self.node.raft.id] && conf_state.voters_outgoing.is_empty();
-        self.look_at_room();
+
+        self.update_admission();
         // Without peers the clock is trusted. This must be set before the first tick, because the
         // replica leads then.
         self.compare_clocks();
-        if alone && self.has_room_for_terms() {
+
+        if alone && self.has_space_for_election() {
             // There is no other voter to disturb, so it need not wait for an election timeout. Raft
             // refuses while a change of membership waits to be applied. The timeout then tries
             // again.
@@ -225,87 +230,95 @@ impl<R: Send + 'static> Driver<R> {
                 tracing::warn!(group = %self.shared.name, %error, "cannot campaign");
             }
         }
-        self.after_raft();
-        self.turn();
+
+        self.observe_raft_state();
+        self.make_progress();
     }
 
     /// Processes all waiting inputs. Breaks when everything is applied and durable after a stop.
-    pub(crate) fn step(&mut self, inputs: &mut Vec<Input<R>>) -> ControlFlow<()> {
+    pub(crate) fn step(&mut self, inputs: &mut Vec<DriverInput<R>>) -> ControlFlow<()> {
         let _guard = AbortOnPanic;
         for input in inputs.drain(..) {
-            self.take_in(input);
+            self.handle_input(input);
         }
-        if self.shared.stop_wanted.load(Ordering::Acquire) && self.stop_by.is_none() {
+        if self.shared.stop_wanted.load(Ordering::Acquire) && self.stop_deadline.is_none() {
             self.begin_stop();
         }
-        self.turn();
+        self.make_progress();
         self.try_close()
     }
 
-    fn take_in(&mut self, input: Input<R>) {
+    fn handle_input(&mut self, input: DriverInput<R>) {
         // Nothing may change after apply has received its last batch.
         let is_closing = self.apply.is_none();
         match input {
-            Input::Propose(proposal) if self.stop_by.is_some() => {
+            DriverInput::Propose(proposal) if self.stop_deadline.is_some() => {
                 proposal.reply.send(Err(ProposeError::NotLeader { hint: None }));
             }
-            Input::Propose(proposal) => self.waiting.push_back(proposal),
-            Input::Read(reply) => self.reads.add(reply, self.now + READ_TICKS),
+            DriverInput::Propose(proposal) => self.waiting.push_back(proposal),
+            DriverInput::Read(reply) => self.reads.add(reply, self.now + READ_TIMEOUT_TICKS),
             // Raft must get no message between a Ready and its end. Lost messages are sent again.
-            Input::Packet(_) if self.installing.is_some() => {}
-            Input::Packet(packet) if !is_closing => self.receive(*packet),
-            Input::Install(install) => self.install(*install),
-            Input::Send(to, number, event) => self.note_send(to, number, event),
-            Input::Change(change, reply) => self.change(change, reply),
-            Input::Transfer(to, reply) => self.transfer(to, reply),
-            Input::Ask(question) => self.ask(question),
-            Input::Asked(member, number) => self.send_empty(&member, 0, number),
-            Input::Tick if !is_closing => self.tick(),
-            Input::Packet(_) | Input::Tick | Input::Wake => {}
-            Input::Stop => self.shared.stop_wanted.store(true, Ordering::Release),
+            DriverInput::Packet(_) if self.installing.is_some() => {}
+            DriverInput::Packet(packet) if !is_closing => self.receive(*packet),
+            DriverInput::Install(install) => self.install(*install),
+            DriverInput::SnapshotTransfer(to, number, event) => {
+                self.on_snapshot_event(to, number, event)
+            }
+            DriverInput::Change(change, reply) => self.change(change, reply),
+            DriverInput::Transfer(to, reply) => self.transfer(to, reply),
+            DriverInput::SendProbe(probe) => self.send_probe(probe),
+            DriverInput::AnswerProbe(member, number) => self.send_empty(&member, 0, number),
+            DriverInput::Tick if !is_closing => self.tick(),
+            DriverInput::Packet(_) | DriverInput::Tick | DriverInput::Wake => {}
+            DriverInput::Stop => self.shared.stop_wanted.store(true, Ordering::Release),
         }
     }
 
     fn tick(&mut self) {
         self.now += 1;
-        self.ask_who_lives();
+        self.tick_probes();
         if self.installing.is_some() {
             return;
         }
+
         self.marks.make_due();
-        self.look_at_room();
+        self.update_admission();
+
         // An election logs a new term. Without room for it, the failed append would end the
         // process.
         let raft = &self.node.raft;
         let is_candidate_next =
             !self.is_leader() && raft.election_elapsed + 1 >= self.election_ticks;
-        if !is_candidate_next || self.has_room_for_terms() {
+        if !is_candidate_next || self.has_space_for_election() {
             self.node.tick();
         }
         if self.node.raft.state != StateRole::Leader && self.node.raft.election_elapsed == 0 {
-            self.draw_timeout();
+            self.randomize_election_timeout();
         }
-        self.after_raft();
+
+        self.observe_raft_state();
         self.reads.expire(self.now);
         self.orphans.retain(|_, (_, expires)| self.now < *expires);
         self.tick_membership();
-        self.yield_if_deaf();
-        self.yield_if_full();
-        self.tick_sends();
+        self.transfer_if_partitioned();
+        self.transfer_if_full();
+        self.tick_snapshots();
         self.compare_clocks();
         self.publish_members();
     }
 
     /// Does everything that can be done now. What apply has no room for waits, in raft or in the
     /// inbox.
-    fn turn(&mut self) {
-        if self.is_installing() {
+    fn make_progress(&mut self) {
+        if self.poll_install() {
             self.refuse_all();
             return;
         }
-        self.hand_over();
-        self.keep_house();
-        self.compare_marks();
+
+        self.flush_outbox();
+        self.maintain_log();
+        self.compare_state_hashes();
+
         loop {
             // A batch is admitted only when the log holds everything before it, so nothing may wait
             // in raft then.
@@ -317,8 +330,9 @@ impl<R: Send + 'static> Driver<R> {
             if !self.node.has_ready() {
                 break;
             }
-            self.perform_all();
+            self.process_readies();
         }
+
         self.make_snapshots();
         self.publish();
     }
@@ -334,48 +348,50 @@ impl<R: Send + 'static> Driver<R> {
     // Elections.
 
     /// Draws how long this replica waits before it calls an election.
-    fn draw_timeout(&mut self) {
-        let base = self.place.election_ticks;
+    fn randomize_election_timeout(&mut self) {
+        let base = self.config.election_ticks;
         let drawn = (wire::random::u64() % base as u64) as usize;
         // A replica without room takes no commands and hands leadership over if another one could
         // take them. So it waits longer, to let the others try first. Two such replicas must not
         // try at the same time either.
-        let late = if self.room.is_used_up() { (base + drawn) / 2 } else { drawn };
+        let late = if self.admission.is_used_up() { (base + drawn) / 2 } else { drawn };
         self.election_ticks = base + late;
     }
 
     /// Must be called whenever raft may have changed its term, role or leader.
-    fn after_raft(&mut self) {
+    fn observe_raft_state(&mut self) {
         let raft = &self.node.raft;
         let now = (raft.term, raft.state, raft.leader_id);
         if now != self.seen {
             let before = std::mem::replace(&mut self.seen, now);
             if (before.0, before.1) != (now.0, now.1) {
-                self.draw_timeout();
+                self.randomize_election_timeout();
             }
-            self.note_change(before, now);
+            self.on_role_change(before, now);
         }
         // Raft has drawn a timeout of its own, which this replaces.
         self.node.raft.set_randomized_election_timeout(self.election_ticks);
     }
 
-    fn note_change(&mut self, before: (u64, StateRole, u64), now: (u64, StateRole, u64)) {
+    fn on_role_change(&mut self, before: (u64, StateRole, u64), now: (u64, StateRole, u64)) {
         let (term, role, leader) = now;
         let led = before.1 == StateRole::Leader;
         let leads = role == StateRole::Leader;
         self.shared.status.lock().leader = leader;
         self.shared.note_leader(term, leader, if leads { term } else { 0 });
+
         if led && (!leads || before.0 != term) {
             // The entries that the log kept for followers may be recycled now.
             self.checkpoint_seen = 0;
             tracing::info!(group = %self.shared.name, term, leader, "not leading any more");
-            let expires = self.now + ORPHAN_TICKS;
+            let expires = self.now + ORPHAN_TIMEOUT_TICKS;
             let orphans = self.pending.drain(..);
             self.orphans
                 .extend(orphans.map(|lost| ((lost.index, lost.term), (lost.reply, expires))));
             self.fail_change();
-            self.stop_sends();
+            self.abort_snapshots();
         }
+
         if leads && (!led || before.0 != term) {
             self.shared.metrics.elections_won.increment(1);
             self.leads_since = self.now;
@@ -383,6 +399,7 @@ impl<R: Send + 'static> Driver<R> {
         } else if !leads {
             self.reads.refuse(self.leader_hint());
         }
+
         self.note_transferred(leader);
     }
 
@@ -395,33 +412,41 @@ impl<R: Send + 'static> Driver<R> {
             self.shared.metrics.packets_refused.increment(1);
             return;
         }
-        self.routes.note_heard(from, self.now);
+
+        self.routes.note_contact(from, self.now);
         self.clocks.note(from, head.sent_ms, wire::clock::now_ms(), self.now);
         self.routes.note_peer(head.from);
-        self.room.note_peer(from, Admission::from_wire(head.room));
+        self.admission.note_peer(from, Admission::from_wire(head.room));
         for mark in head.marks {
             if self.membership.contains(mark.raft_id) && mark.raft_id != self.node.raft.id {
                 self.marks.note(mark);
             }
         }
+
         for message in messages {
-            self.receive_in_room(message);
+            self.receive_what_fits(message);
         }
     }
 
     fn step_raft(&mut self, message: Message) {
         let from = message.from;
         if let Err(error) = self.node.step(message) {
-            tracing::debug!(group = %self.shared.name, from, %error, "raft does not take a message");
+            tracing::debug!(
+                group = %self.shared.name,
+                from,
+                %error,
+                "raft does not take a message"
+            );
         }
-        self.after_raft();
+        self.observe_raft_state();
     }
 
     fn send(&mut self, messages: Vec<Message>) {
         if messages.is_empty() {
             return;
         }
-        let Some(transport) = self.place.transport.clone() else { return };
+        let Some(transport) = self.config.transport.clone() else { return };
+
         let mut by_peer = BTreeMap::<u64, Vec<Message>>::new();
         for message in messages {
             if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -430,6 +455,7 @@ impl<R: Send + 'static> Driver<R> {
             }
             by_peer.entry(message.to).or_default().push(message);
         }
+
         for (to, messages) in by_peer {
             let Some(member) = self.routes.to(to, &self.membership) else {
                 self.shared.metrics.messages_unroutable.increment(messages.len() as u64);
@@ -443,17 +469,17 @@ impl<R: Send + 'static> Driver<R> {
         self.marks.note_sent();
     }
 
-    fn head_to(&self, member: &Member) -> Head {
-        Head {
+    fn head_to(&self, member: &Member) -> PacketHead {
+        PacketHead {
             group: self.shared.name.clone(),
-            cluster_id: self.place.cluster_id,
-            from: self.place.me.clone(),
+            cluster_id: self.config.cluster_id,
+            from: self.config.me.clone(),
             to_raft_id: member.raft_id,
             to_incarnation: member.incarnation,
             marks: self.marks.to_send(self.node.raft.id),
             sent_ms: wire::clock::now_ms(),
-            room: self.room.own().to_wire(),
-            life: self.shared.life,
+            room: self.admission.own().to_wire(),
+            life: self.shared.run_id,
             question: 0,
             answer: 0,
         }
@@ -463,7 +489,7 @@ impl<R: Send + 'static> Driver<R> {
 
     /// Reports each peer with other rows at the same index. Ends this replica for good if most
     /// voters agree on others.
-    fn compare_marks(&mut self) {
+    fn compare_state_hashes(&mut self) {
         let me = self.node.raft.id;
         self.marks.note_own(me, self.shared.marks());
         let found = self.marks.compare(me, &self.membership.conf_state.voters);
@@ -483,10 +509,11 @@ impl<R: Send + 'static> Driver<R> {
         if self.reads.is_empty() {
             return;
         }
-        if !self.is_leader() || self.stop_by.is_some() {
+        if !self.is_leader() || self.stop_deadline.is_some() {
             self.reads.refuse(self.leader_hint());
             return;
         }
+
         // Until then raft would silently drop the request, and the rows here may lack acknowledged
         // commands.
         let is_caught_up =
@@ -494,6 +521,7 @@ impl<R: Send + 'static> Driver<R> {
         // The planted bug: a new leader takes its election for the quorum's consent, and reads what
         // it has applied.
         let early = !is_caught_up && wire::planted::read_before_term_start();
+
         if (is_caught_up || early) && self.reads.wants_round() {
             self.shared.metrics.read_rounds.increment(1);
             let context = self.reads.begin();
@@ -516,10 +544,12 @@ impl<R: Send + 'static> Driver<R> {
             }
             return;
         }
+
         let (entries, replies) = self.admit_waiting();
         if entries.is_empty() {
             return;
         }
+
         let mut message = Message { from: self.node.raft.id, ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(entries.into());
@@ -527,7 +557,7 @@ impl<R: Send + 'static> Driver<R> {
             // Raft took none of them, because too much is uncommitted or leadership is being
             // transferred.
             tracing::debug!(group = %self.shared.name, %error, "raft dropped proposals");
-            let is_yielding = self.transferring.is_some();
+            let is_yielding = self.leader_transfer.is_some();
             for reply in replies {
                 let refusal =
                     if is_yielding { ProposeError::Yielding } else { ProposeError::Overloaded };
@@ -535,33 +565,43 @@ impl<R: Send + 'static> Driver<R> {
             }
             return;
         }
+
         let term = self.node.raft.term;
         let first = self.node.raft.raft_log.last_index() + 1 - replies.len() as u64;
-        let pending = (first..).zip(replies).map(|(index, reply)| Pending { index, term, reply });
+        let pending =
+            (first..).zip(replies).map(|(index, reply)| PendingProposal { index, term, reply });
         self.pending.extend(pending);
     }
 
     /// Takes as many waiting commands as fit into a batch. Refuses those that the disk has no room
     /// for.
     fn admit_waiting(&mut self) -> (Vec<Entry>, Vec<Reply<R>>) {
-        let admission = self.room.own().max(self.quorum_room());
+        let admission = self.admission.own().max(self.quorum_admission());
         // If only this disk lacks the room, another leader will soon take the command.
-        let is_for_another = self.transferring.is_some() || self.roomier_voter().is_some();
+        let is_for_another =
+            self.leader_transfer.is_some() || self.voter_with_more_space().is_some();
+
         let count = self.waiting.len().min(BATCH_ENTRIES_MAX);
         let (mut entries, mut replies) = (Vec::with_capacity(count), Vec::with_capacity(count));
         let (mut bytes, mut log_bytes) = (0, 0);
         while entries.len() < BATCH_ENTRIES_MAX {
             let full = |proposal: &Proposal<R>| {
-                !entries.is_empty() && bytes + proposal.command.len() > self.room.batch_bytes_max
+                !entries.is_empty()
+                    && bytes + proposal.command.len() > self.admission.batch_bytes_max
             };
             if self.waiting.front().is_none_or(full) {
                 break;
             }
             let proposal = self.waiting.pop_front().expect("looked at above");
+
             let record_size = entry_record_size(proposal.command.len());
             let (passes, keep) = match proposal.priority {
-                Priority::Ordinary => (admission == Admission::All, self.room.log_keep),
-                Priority::Freeing => (admission != Admission::Nothing, self.room.terms_keep),
+                Priority::Ordinary => {
+                    (admission == Admission::All, self.admission.log_reserve_bytes)
+                }
+                Priority::Freeing => {
+                    (admission != Admission::Nothing, self.admission.election_reserve_bytes)
+                }
             };
             if !passes || !self.node.mut_store().log_mut().admit(log_bytes + record_size, keep) {
                 self.shared.metrics.proposals_full.increment(1);
@@ -570,6 +610,7 @@ impl<R: Send + 'static> Driver<R> {
                 proposal.reply.send(Err(refusal));
                 continue;
             }
+
             bytes += proposal.command.len();
             log_bytes += record_size;
             entries.push(Entry { data: proposal.command, ..Entry::default() });
@@ -580,19 +621,20 @@ impl<R: Send + 'static> Driver<R> {
 
     // Ready.
 
-    fn perform_all(&mut self) {
+    fn process_readies(&mut self) {
         while self.node.has_ready() {
             let ready = self.node.ready();
-            self.perform(ready);
+            self.process_ready(ready);
         }
-        self.room.note_persisted();
+        self.admission.note_persisted();
     }
 
-    fn perform(&mut self, mut ready: Ready) {
+    fn process_ready(&mut self, mut ready: Ready) {
         assert!(
             ready.snapshot().is_empty(),
             "raft hears of a snapshot when it is taken over, and only then"
         );
+
         self.send(ready.take_messages());
         for state in ready.take_read_states() {
             self.reads.confirm(&state.request_ctx);
@@ -606,18 +648,20 @@ impl<R: Send + 'static> Driver<R> {
     fn advance(&mut self, mut ready: Ready) {
         self.send(ready.take_persisted_messages());
         let mut light = self.node.advance_append(ready);
+
         let commit = light.commit_index();
         if let Some(commit) = commit {
             self.node.mut_store().set_commit(commit);
         }
+
         self.send(light.take_messages());
         self.commit(light.take_committed_entries());
         if commit.is_some() && self.membership.is_alone(self.node.raft.id) {
             // No other replica has the last entries, so damage to them must be noticed. Their
             // replies are on the way.
-            self.node.mut_store().witness();
+            self.node.mut_store().confirm_durable();
         }
-        self.after_raft();
+        self.observe_raft_state();
     }
 
     fn persist(&mut self, ready: &mut Ready) {
@@ -625,16 +669,19 @@ impl<R: Send + 'static> Driver<R> {
         if entries.is_empty() && ready.hs().is_none() {
             return;
         }
+
         let started = wire::clock::steady_ns();
         let count = entries.len();
         let bytes: u64 = entries.iter().map(|entry| entry.data.len() as u64).sum();
         let store = self.node.mut_store();
         store.persist(entries, ready.hs(), ready.must_sync());
+
         let rolls = store.log().rolls();
         if rolls != self.rolls_seen {
             self.rolls_seen = rolls;
             self.shared.checkpoint_wanted.store(true, Ordering::Release);
         }
+
         let took = Duration::from_nanos(wire::clock::steady_ns() - started);
         self.shared.metrics.log_sync_seconds.record(took.as_secs_f64());
         self.shared.metrics.log_batch_entries.record(count as f64);
@@ -647,6 +694,8 @@ impl<R: Send + 'static> Driver<R> {
         let Some(last) = entries.last().map(|entry| entry.index) else { return };
         let first = entries[0].index;
         let term_at = |index: u64| Some(entries[index.checked_sub(first)? as usize].term);
+
+        // Pair each waiting proposer with its entry.
         let mut replies = VecDeque::new();
         let mut settle = |index: u64, term: u64, reply: Reply<R>| match term_at(index) {
             Some(found) if found == term => replies.push_back((index, reply)),
@@ -660,9 +709,12 @@ impl<R: Send + 'static> Driver<R> {
             settle(index, term, reply);
         }
         while self.pending.front().is_some_and(|pending| pending.index <= last) {
-            let Pending { index, term, reply } = self.pending.pop_front().expect("looked at above");
+            let PendingProposal { index, term, reply } =
+                self.pending.pop_front().expect("looked at above");
             settle(index, term, reply);
         }
+
+        // Raft learns of a change of membership now. The apply thread stores it later.
         let mut changes = Vec::new();
         for entry in &entries {
             if entry.get_entry_type() == EntryType::EntryConfChangeV2 {
@@ -672,34 +724,36 @@ impl<R: Send + 'static> Driver<R> {
                 self.membership.change(&mut self.node, &change, &entry.context);
                 changes.push((entry.index, self.membership.clone()));
             }
-            self.note_changed(entry);
+            self.track_pending_change(entry);
         }
         if !changes.is_empty() {
             self.adopt_membership();
-            self.leave_office();
+            self.step_down_if_removed();
         }
-        self.node.mut_store().handed(last);
-        self.outbox.push_back(Batch { entries, replies, changes });
+
+        self.node.mut_store().evict_through(last);
+        self.outbox.push_back(CommittedBatch { entries, replies, changes });
         // Done before apply can announce them, so that a caller waiting for leadership finds the
         // term in the status.
-        self.after_raft();
+        self.observe_raft_state();
         self.publish();
-        self.hand_over();
+        self.flush_outbox();
     }
 
     /// Gives the apply thread what it has room for.
-    fn hand_over(&mut self) {
+    fn flush_outbox(&mut self) {
         while let Some(batch) = self.outbox.pop_front() {
-            if let Some(batch) = self.try_hand_over(batch) {
+            if let Some(batch) = self.try_send_batch(batch) {
                 // Ask to be woken, then try again. Otherwise room that appears in between would
                 // wake nothing.
                 self.shared.backlogged.store(true, Ordering::Release);
-                if let Some(batch) = self.try_hand_over(batch) {
+                if let Some(batch) = self.try_send_batch(batch) {
                     self.outbox.push_front(batch);
                     break;
                 }
             }
         }
+
         let is_long = self.outbox.len() > OUTBOX_LONG;
         self.node.raft.set_max_committed_size_per_ready(if is_long {
             0
@@ -708,7 +762,7 @@ impl<R: Send + 'static> Driver<R> {
         });
     }
 
-    fn try_hand_over(&self, batch: Batch<R>) -> Option<Batch<R>> {
+    fn try_send_batch(&self, batch: CommittedBatch<R>) -> Option<CommittedBatch<R>> {
         let apply = self.apply.as_ref().expect("nothing is committed after the end");
         match apply.try_send(ApplyInput::Batch(batch)) {
             Ok(()) => None,
@@ -717,10 +771,10 @@ impl<R: Send + 'static> Driver<R> {
         }
     }
 
-    // The rest.
+    // Compaction, status and shutdown.
 
     /// Tells raft what is applied and recycles what is checkpointed.
-    fn keep_house(&mut self) {
+    fn maintain_log(&mut self) {
         // This comes first, because the log must never begin after the index that raft knows to be
         // applied.
         let checkpoint = self.shared.checkpoint_index.load(Ordering::Acquire);
@@ -728,7 +782,8 @@ impl<R: Send + 'static> Driver<R> {
         if applied > self.node.raft.raft_log.applied {
             self.node.advance_apply_to(applied);
         }
-        self.settle_change();
+        self.complete_change();
+
         if checkpoint != self.checkpoint_seen {
             self.checkpoint_seen = checkpoint;
             let index = self.recyclable(checkpoint);
@@ -743,20 +798,23 @@ impl<R: Send + 'static> Driver<R> {
         if self.membership.is_alone(self.node.raft.id) {
             return checkpoint;
         }
-        let kept_for_sends =
-            || if self.is_leader() { self.held_for_sends(checkpoint) } else { checkpoint };
-        let is_log_short = self.node.store().log().is_short_of(self.room.log_keep);
-        if is_log_short || (!self.is_leader() && self.room.is_used_up()) {
+
+        let snapshot_limit = || {
+            if self.is_leader() { self.recyclable_during_snapshots(checkpoint) } else { checkpoint }
+        };
+        let is_log_short = self.node.store().log().is_short_of(self.admission.log_reserve_bytes);
+        if is_log_short || (!self.is_leader() && self.admission.is_used_up()) {
             // The recycled segments may be the room that is missing. Peers that are behind then get
             // a snapshot.
-            return checkpoint.min(kept_for_sends());
+            return checkpoint.min(snapshot_limit());
         }
-        let keep_from = checkpoint.saturating_sub(self.place.log_keep_entries);
+
+        let keep_from = checkpoint.saturating_sub(self.config.log_keep_entries);
         if !self.is_leader() {
             return keep_from;
         }
         let slowest = self.node.raft.prs().iter().map(|(_, progress)| progress.matched).min();
-        checkpoint.min(slowest.unwrap_or(0).max(keep_from)).min(kept_for_sends())
+        checkpoint.min(slowest.unwrap_or(0).max(keep_from)).min(snapshot_limit())
     }
 
     fn publish(&self) {
@@ -772,8 +830,9 @@ impl<R: Send + 'static> Driver<R> {
     /// Finishes all inputs, waits for apply's last checkpoint, and closes the log with a record of
     /// its end.
     fn try_close(&mut self) -> ControlFlow<()> {
-        let Some(stop_by) = self.stop_by else { return ControlFlow::Continue(()) };
-        let is_handing_over = self.transferring.is_some() && self.is_leader() && self.now < stop_by;
+        let Some(stop_deadline) = self.stop_deadline else { return ControlFlow::Continue(()) };
+        let is_handing_over =
+            self.leader_transfer.is_some() && self.is_leader() && self.now < stop_deadline;
         if is_handing_over
             || self.installing.is_some()
             || !self.outbox.is_empty()
@@ -781,6 +840,7 @@ impl<R: Send + 'static> Driver<R> {
         {
             return ControlFlow::Continue(());
         }
+
         if let Some(apply) = &self.apply {
             // At worst its inbox is full. Then it wakes this thread.
             self.shared.backlogged.store(true, Ordering::Release);
@@ -792,7 +852,8 @@ impl<R: Send + 'static> Driver<R> {
         if !self.shared.applier_ended.load(Ordering::Acquire) {
             return ControlFlow::Continue(());
         }
-        self.keep_house();
+
+        self.maintain_log();
         self.node.mut_store().close();
         tracing::info!(group = %self.shared.name, "stopped");
         ControlFlow::Break(())
@@ -801,7 +862,7 @@ impl<R: Send + 'static> Driver<R> {
 
 /// Reports that two replicas hold different rows after the same entry. Only a majority tells which
 /// one is wrong.
-fn note_mismatch(shared: &Shared, index: u64, peer: u64) {
+fn note_mismatch(shared: &GroupShared, index: u64, peer: u64) {
     shared.metrics.state_mismatches.increment(1);
     shared.status.lock().state_mismatches += 1;
     tracing::error!(

@@ -32,7 +32,8 @@ pub enum StoreError {
 impl StoreError {
     /// Returns whether the state file found no room on its disk.
     pub(crate) fn is_full(&self) -> bool {
-        matches!(self, StoreError::Redb(cause) if matches!(&**cause, redb::Error::Io(cause) if is_full(cause)))
+        let StoreError::Redb(cause) = self else { return false };
+        matches!(&**cause, redb::Error::Io(cause) if is_full(cause))
     }
 
     /// Returns the damaged page of the state file, if that is the error.
@@ -110,13 +111,19 @@ pub enum LogError {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another process holds the directory.
-    #[error("{} is in use by another process: stop it first, or choose another directory", dir.display())]
+    #[error(
+        "{} is in use by another process: stop it first, or choose another directory",
+        dir.display()
+    )]
     Locked {
         /// The group's directory.
         dir: PathBuf,
     },
     /// The directory belongs to another cluster or replica.
-    #[error("{} belongs to {found}, not to {expected}: this is a wrong or copied directory", dir.display())]
+    #[error(
+        "{} belongs to {found}, not to {expected}: this is a wrong or copied directory",
+        dir.display()
+    )]
     Foreign {
         /// The group's directory.
         dir: PathBuf,
@@ -125,7 +132,7 @@ pub enum OpenError {
         /// Cluster and replica that were to be opened.
         expected: String,
     },
-    /// The directory is fresh, but its replica has lived.
+    /// The directory is fresh, but its replica has run before.
     #[error(
         "{} is empty, but {} says that replica {raft_id} has lived: what it voted and \
          acknowledged is lost with the directory, so it must not begin anew. Restore the \
@@ -152,7 +159,7 @@ pub enum OpenError {
          a new raft id (`ferrozone cluster add-node`)",
         dir.display()
     )]
-    Unsound {
+    Quarantined {
         /// The group's directory.
         dir: PathBuf,
         /// The replica whose directory it is.
@@ -160,14 +167,14 @@ pub enum OpenError {
         /// What was found.
         why: String,
     },
-    /// The note that a replica has lived cannot be read or written. Without it a wiped replica
-    /// could not be told from a new one.
+    /// The marker file that says that a replica has run cannot be read or written. Without it a
+    /// wiped replica could not be told from a new one.
     #[error(
         "cannot {action} {}, the note that this node's replica has lived: make its directory \
          writable, or name another one that is not lost with the data (cluster.marker_dir)",
         path.display()
     )]
-    Note {
+    MarkerFile {
         /// What was tried.
         action: &'static str,
         /// The note.
@@ -177,7 +184,10 @@ pub enum OpenError {
         source: std::io::Error,
     },
     /// A file was written by another version of the program.
-    #[error("{} has format {found}, this program knows {known}: use the program that wrote it", path.display())]
+    #[error(
+        "{} has format {found}, this program knows {known}: use the program that wrote it",
+        path.display()
+    )]
     Format {
         /// The file.
         path: PathBuf,
@@ -204,7 +214,7 @@ pub enum OpenError {
          the damage",
         dir.display()
     )]
-    Cut {
+    NeedsSalvage {
         /// The group's directory.
         dir: PathBuf,
         /// What was found.
@@ -322,7 +332,7 @@ pub enum SnapshotError {
     /// The rows do not give the hash that is stored with them. This database is wrong and must not
     /// spread.
     #[error("the rows of this replica do not fit their hash: let it rejoin under a new raft id")]
-    Unsound,
+    HashMismatch,
     /// A row cannot be read or written.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -350,7 +360,7 @@ pub enum RestoreError {
         "raft id {raft_id} or its incarnation was a member's when the backup was taken: restore \
          under new ones (`ferrozone cluster add-node` draws them)"
     )]
-    Taken {
+    IdReused {
         /// The id.
         raft_id: u64,
     },

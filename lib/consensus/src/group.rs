@@ -21,24 +21,27 @@ use wire::status::{Failure, Status};
 
 use crate::backup::Backup;
 use crate::config::GroupConfig;
-use crate::driver::Install;
+use crate::driver::InstallRequest;
 use crate::error::{ChangeError, OpenError, ProposeError, ReadError, SnapshotError, StoreError};
-use crate::incoming::{Incoming, IncomingConfig};
-use crate::lives::Heard;
+use crate::fencing::SenderStatus;
+use crate::incoming::{IncomingConfig, IncomingSnapshot};
 use crate::machine::StateMachine;
-use crate::packet::{Head, decode};
+use crate::packet::{PacketHead, decode};
 use crate::peer::{PeerEndpoint, SnapshotStream};
-use crate::shared::{ChangeReply, Input, Phase, Proposal, Reply, Shared, Ticket};
+use crate::shared::{
+    ChangeReply, DriverInput, GroupPhase, GroupShared, Proposal, ProposalPermit, Reply,
+};
 use crate::state::snapshot::SnapshotSource;
 use crate::store::{ReadView, check_tables};
 
 /// Why a packet is dropped as long as it is not known whether its process is the peer.
-const DOUBTED: &str = "its sender's life is new here, and its address is still being asked";
+const UNVERIFIED_SENDER: &str =
+    "its sender's life is new here, and its address is still being asked";
 
 /// Why a packet of a second process under one raft id is refused.
-const TWIN: &str = "another process runs under its sender's raft id, at the address where that \
-                    replica is known: stop one of the two, and wipe the directory of the one \
-                    that was copied";
+const DUPLICATE_SENDER: &str = "another process runs under its sender's raft id, at the address \
+                                where that replica is known: stop one of the two, and wipe the \
+                                directory of the one that was copied";
 
 /// Whether a full disk refuses a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,12 +93,12 @@ pub struct Leadership {
 
 /// A handle to a replicated group. Clones share it. The group stops when the last one is dropped.
 pub struct Group<M: StateMachine> {
-    handle: Arc<Handle<M::Reply>>,
+    handle: Arc<GroupInner<M::Reply>>,
 }
 
-struct Handle<R> {
-    shared: Arc<Shared>,
-    inbox: mpsc::Sender<Input<R>>,
+struct GroupInner<R> {
+    shared: Arc<GroupShared>,
+    inbox: mpsc::Sender<DriverInput<R>>,
     proposals_max: usize,
     command_bytes_max: usize,
     raft_id: u64,
@@ -104,9 +107,9 @@ struct Handle<R> {
     incoming: IncomingConfig,
 }
 
-impl<R> Handle<R> {
+impl<R> GroupInner<R> {
     /// Checks whether the messages behind this head may be read.
-    fn admit(&self, head: &Head) -> Result<(), &'static str> {
+    fn admit(&self, head: &PacketHead) -> Result<(), &'static str> {
         if head.group != self.shared.name {
             return Err("it is for another group");
         }
@@ -123,22 +126,27 @@ impl<R> Handle<R> {
         }
         let membership = Arc::clone(&self.shared.membership.lock());
         membership.admits(head.from.raft_id, head.from.incarnation)?;
+
         if head.question != 0 {
-            // Answer it even if its process is doubted here. Otherwise two that doubt one another
-            // would wait forever.
-            let _ = self.inbox.try_send(Input::Asked(Box::new(head.from.clone()), head.question));
+            // Respond even if its process is not verified yet. Otherwise two processes that probe
+            // one another would wait forever.
+            let _ = self
+                .inbox
+                .try_send(DriverInput::AnswerProbe(Box::new(head.from.clone()), head.question));
         }
+
         let recorded = membership.members.get(&head.from.raft_id).map(|member| &member.address);
-        let heard = self.shared.lives.lock().hear(&head.from, head.life, head.answer, recorded);
-        match heard {
-            Heard::Current => Ok(()),
-            Heard::Doubted(question) => {
-                if let Some(question) = question {
-                    let _ = self.inbox.try_send(Input::Ask(question));
+        let sender =
+            self.shared.fencing.lock().check_sender(&head.from, head.life, head.answer, recorded);
+        match sender {
+            SenderStatus::Current => Ok(()),
+            SenderStatus::Unverified(probe) => {
+                if let Some(probe) = probe {
+                    let _ = self.inbox.try_send(DriverInput::SendProbe(probe));
                 }
-                Err(DOUBTED)
+                Err(UNVERIFIED_SENDER)
             }
-            Heard::Twin(known) => {
+            SenderStatus::Duplicate(known) => {
                 if let Some(known) = known {
                     tracing::error!(
                         group = %self.shared.name,
@@ -151,7 +159,7 @@ impl<R> Handle<R> {
                          of its own is made by `ferrozone cluster add-node`"
                     );
                 }
-                Err(TWIN)
+                Err(DUPLICATE_SENDER)
             }
         }
     }
@@ -163,11 +171,11 @@ impl<M: StateMachine> Clone for Group<M> {
     }
 }
 
-impl<R> Drop for Handle<R> {
+impl<R> Drop for GroupInner<R> {
     fn drop(&mut self) {
         // The threads end by themselves. If the inbox is full, they see the flag soon.
         self.shared.stop_wanted.store(true, Ordering::Release);
-        let _ = self.inbox.try_send(Input::Stop);
+        let _ = self.inbox.try_send(DriverInput::Stop);
     }
 }
 
@@ -225,12 +233,14 @@ impl<M: StateMachine> Group<M> {
         if size > size_max {
             return Err(ProposeError::TooLarge { size, size_max });
         }
-        let Some(ticket) = Ticket::take(&handle.shared, handle.proposals_max) else {
+
+        let Some(permit) = ProposalPermit::take(&handle.shared, handle.proposals_max) else {
             handle.shared.metrics.proposals_overloaded.increment(1);
             return Err(ProposeError::Overloaded);
         };
-        let (reply, outcome) = Reply::new(ticket);
-        match handle.inbox.try_send(Input::Propose(Proposal { command, priority, reply })) {
+
+        let (reply, outcome) = Reply::new(permit);
+        match handle.inbox.try_send(DriverInput::Propose(Proposal { command, priority, reply })) {
             Ok(()) => outcome.await.unwrap_or(Err(ProposeError::Unknown)),
             Err(TrySendError::Full(_)) => Err(ProposeError::Overloaded),
             Err(TrySendError::Closed(_)) => Err(ProposeError::Unknown),
@@ -244,16 +254,18 @@ impl<M: StateMachine> Group<M> {
     /// If this replica does not lead or has stopped, or if no quorum answers in time.
     pub async fn read(&self) -> Result<Arc<ReadView>, ReadError> {
         let shared = &self.handle.shared;
-        if *shared.phase.borrow() == Phase::Stopped {
+        if *shared.phase.borrow() == GroupPhase::Stopped {
             return Err(ReadError::Stopped);
         }
+
         // No other replica can have taken leadership from a sole voter, and what was acknowledged
         // is applied here.
         if shared.alone.load(Ordering::Acquire) && shared.leading.load(Ordering::Acquire) {
             return shared.newest_view();
         }
+
         let (reply, outcome) = oneshot::channel();
-        self.handle.inbox.send(Input::Read(reply)).await.map_err(|_| ReadError::Stopped)?;
+        self.handle.inbox.send(DriverInput::Read(reply)).await.map_err(|_| ReadError::Stopped)?;
         outcome.await.unwrap_or(Err(ReadError::Stopped))?;
         shared.newest_view()
     }
@@ -318,8 +330,8 @@ impl<M: StateMachine> Group<M> {
     /// If the group stops before that.
     pub async fn wait_leader(&self) -> Result<(), ReadError> {
         let mut phase = self.handle.shared.phase.subscribe();
-        match phase.wait_for(|phase| *phase != Phase::Following).await {
-            Ok(Phase::Leading) => Ok(()),
+        match phase.wait_for(|phase| *phase != GroupPhase::Following).await {
+            Ok(GroupPhase::Leading) => Ok(()),
             _ => Err(ReadError::Stopped),
         }
     }
@@ -369,7 +381,7 @@ impl<M: StateMachine> Group<M> {
     /// # Errors
     /// Why nothing changed, or that the outcome is unknown.
     pub async fn change_membership(&self, change: MembershipChange) -> Result<(), ChangeError> {
-        self.ask_for(|reply| Input::Change(change, reply)).await
+        self.request_change(|reply| DriverInput::Change(change, reply)).await
     }
 
     /// Hands leadership to a voter. Returns when that voter leads.
@@ -377,7 +389,7 @@ impl<M: StateMachine> Group<M> {
     /// # Errors
     /// Why it does not lead, or that the outcome is unknown.
     pub async fn transfer_leadership(&self, raft_id: u64) -> Result<(), ChangeError> {
-        self.ask_for(|reply| Input::Transfer(raft_id, reply)).await
+        self.request_change(|reply| DriverInput::Transfer(raft_id, reply)).await
     }
 
     /// Hands leadership to `raft_id`, or to the voter that is furthest ahead.
@@ -397,9 +409,9 @@ impl<M: StateMachine> Group<M> {
         }
     }
 
-    async fn ask_for(
+    async fn request_change(
         &self,
-        input: impl FnOnce(ChangeReply) -> Input<M::Reply>,
+        input: impl FnOnce(ChangeReply) -> DriverInput<M::Reply>,
     ) -> Result<(), ChangeError> {
         let (reply, outcome) = oneshot::channel();
         let refused = || ChangeError::Refused("the group has stopped".to_owned());
@@ -409,7 +421,7 @@ impl<M: StateMachine> Group<M> {
 
     /// Lets a tick pass, where [`GroupConfig::tick`] is zero. Returns whether the replica noticed.
     pub fn tick(&self) -> bool {
-        self.handle.inbox.try_send(Input::Tick).is_ok()
+        self.handle.inbox.try_send(DriverInput::Tick).is_ok()
     }
 
     /// Hands leadership over if a voter takes it, finishes what is under way, makes a durable
@@ -418,8 +430,8 @@ impl<M: StateMachine> Group<M> {
     pub async fn shutdown(&self) {
         let mut phase = self.handle.shared.phase.subscribe();
         // An error means that the threads are gone.
-        let _ = self.handle.inbox.send(Input::Stop).await;
-        let _ = phase.wait_for(|phase| *phase == Phase::Stopped).await;
+        let _ = self.handle.inbox.send(DriverInput::Stop).await;
+        let _ = phase.wait_for(|phase| *phase == GroupPhase::Stopped).await;
     }
 }
 
@@ -434,15 +446,16 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
         let packet = match decode(&batch, |head| handle.admit(head)) {
             Ok(packet) => packet,
             // It is lost like any other packet. The sender need not know: a restarted process is
-            // doubted only briefly.
-            Err(DOUBTED) => return Ok(()),
+            // unverified only briefly.
+            Err(UNVERIFIED_SENDER) => return Ok(()),
             Err(why) => {
                 handle.shared.metrics.packets_refused.increment(1);
                 let text = format!("a batch of messages is refused: {why}");
                 return Err(Failure::new(Status::Invalid, text));
             }
         };
-        match handle.inbox.try_send(Input::Packet(Box::new(packet))) {
+
+        match handle.inbox.try_send(DriverInput::Packet(Box::new(packet))) {
             Ok(()) => Ok(()),
             // Raft sends again what still matters.
             Err(_) => Err(Failure::new(Status::Retry, "this replica is busy or stopping")),
@@ -451,15 +464,17 @@ impl<M: StateMachine> PeerEndpoint for Group<M> {
 
     async fn receive_snapshot(&self, call: Bytes, body: SnapshotStream) -> Result<(), Failure> {
         let handle = &self.handle;
-        let incoming =
-            Incoming::begin(&handle.incoming, &handle.shared, &call, |head| handle.admit(head));
+        let incoming = IncomingSnapshot::begin(&handle.incoming, &handle.shared, &call, |head| {
+            handle.admit(head)
+        });
         let refused = |why: String| {
             handle.shared.metrics.packets_refused.increment(1);
             Failure::new(Status::Invalid, format!("a snapshot is refused: {why}"))
         };
         let (message, received) = incoming.map_err(refused)?.receive(body).await?;
+
         let (reply, outcome) = oneshot::channel();
-        let install = Input::Install(Box::new(Install { message, received, reply }));
+        let install = DriverInput::Install(Box::new(InstallRequest { message, received, reply }));
         let stopped = || Failure::new(Status::Retry, "this replica has stopped");
         handle.inbox.send(install).await.map_err(|_| stopped())?;
         outcome.await.unwrap_or_else(|_| Err(stopped()))

@@ -2,8 +2,9 @@
 //! in memory whole.
 //!
 //! ```text
-//!  call --> packet with raft's message, checked as any packet --> the snapshot's head, which has to say the same
-//!       --> rows into a file beside the state --> whole, durable --> the driver
+//!  call --> packet with raft's message, checked like any packet
+//!       --> the snapshot's head, which must agree with the message
+//!       --> rows into a file beside the state --> complete and durable --> the driver
 //! ```
 //!
 //! If it is dropped at any point, nothing is left behind. The sender repeats a failed one after a
@@ -25,15 +26,15 @@ use tokio::time::timeout;
 use wire::status::{Failure, Status};
 
 use crate::error::{OpenError, SnapshotError, StoreError};
-use crate::packet::{Head, decode_call};
+use crate::packet::{PacketHead, decode_call};
 use crate::peer::SnapshotStream;
-use crate::shared::Shared;
+use crate::shared::GroupShared;
 use crate::space::is_full;
 use crate::state::StateConfig;
 use crate::state::snapshot::{ReceivedSnapshot, ReceiverSlot, SnapshotHead, SnapshotReceiver};
 
 /// A sender has failed if it sends nothing for this long.
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What is needed to receive snapshots.
 pub(crate) struct IncomingConfig {
@@ -50,7 +51,7 @@ impl IncomingConfig {
 }
 
 /// A snapshot that was accepted.
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSnapshot {
     state: StateConfig,
     slot: ReceiverSlot,
     free_min: u64,
@@ -58,34 +59,37 @@ pub(crate) struct Incoming {
     head: SnapshotHead,
 }
 
-impl Incoming {
+impl IncomingSnapshot {
     /// Checks what precedes the rows. Returns the reason if the snapshot is refused.
     pub(crate) fn begin(
         config: &IncomingConfig,
-        shared: &Shared,
+        shared: &GroupShared,
         call: &[u8],
-        admit: impl FnOnce(&Head) -> Result<(), &'static str>,
-    ) -> Result<Incoming, String> {
+        admit: impl FnOnce(&PacketHead) -> Result<(), &'static str>,
+    ) -> Result<IncomingSnapshot, String> {
         let (mut packet, head) = decode_call(call, admit)?;
         let message = packet.messages.remove(0);
         let head = SnapshotHead::decode(head).map_err(|error| error.to_string())?;
+
         let metadata = message.get_snapshot().get_metadata();
         if (metadata.index, metadata.term) != (head.applied_index, head.applied_term)
             || *metadata.get_conf_state() != head.conf_state
         {
             return Err("its message and its head differ".to_owned());
         }
-        if !has_place(&head.conf_state, shared.raft_id) {
+        if !is_member(&head.conf_state, shared.raft_id) {
             return Err("this replica is no member in it".to_owned());
         }
+
         let status = *shared.status.lock();
         if head.applied_index <= status.applied_index.max(status.commit_index)
             || message.term < status.term
         {
             return Err("it is stale".to_owned());
         }
+
         let (state, slot) = (config.state.clone(), config.slot.clone());
-        Ok(Incoming { state, slot, free_min: config.free_min, message, head })
+        Ok(IncomingSnapshot { state, slot, free_min: config.free_min, message, head })
     }
 
     /// Receives the rows. The file is complete and durable when it returns.
@@ -93,22 +97,24 @@ impl Incoming {
         self,
         mut body: SnapshotStream,
     ) -> Result<(Message, ReceivedSnapshot), Failure> {
-        let Incoming { state, slot, free_min, message, head } = self;
+        let IncomingSnapshot { state, slot, free_min, message, head } = self;
         let mut receiver =
             blocking(move || SnapshotReceiver::begin(state, &slot, head, free_min)).await?;
+
         let late =
             |_| Failure::new(Status::Retry, "the sender of a snapshot sent nothing for too long");
-        while let Some(piece) = timeout(IDLE, body.next()).await.map_err(late)? {
+        while let Some(piece) = timeout(IDLE_TIMEOUT, body.next()).await.map_err(late)? {
             let piece = piece?;
             receiver = blocking(move || receiver.push(&piece).map(|()| receiver)).await?;
         }
+
         let received = blocking(move || receiver.finish()).await?;
         Ok((message, received))
     }
 }
 
 /// Returns whether raft would accept the snapshot on a replica with this id.
-fn has_place(conf_state: &ConfState, raft_id: u64) -> bool {
+fn is_member(conf_state: &ConfState, raft_id: u64) -> bool {
     [&conf_state.voters, &conf_state.learners, &conf_state.voters_outgoing]
         .iter()
         .any(|ids| ids.contains(&raft_id))
@@ -136,6 +142,7 @@ fn failure_of(error: &SnapshotError) -> Failure {
         },
         _ => false,
     };
+
     let status = match error {
         _ if is_disk_full => Status::DiskFull,
         SnapshotError::Busy => Status::Retry,

@@ -3,24 +3,25 @@
 //! ```text
 //!  propose --> inbox --> raft thread --> committed batches --> apply thread --> reply
 //!                        one append and fdatasync per batch    one redb transaction per batch,
-//!                        (driver, storage, log)                a durable checkpoint now and then (apply, state)
+//!                        (driver, storage, log)                a durable checkpoint now and then
+//!                                                              (apply, state)
 //! ```
 //!
 //! | file | what |
 //! | --- | --- |
 //! | `group` | the handle: propose, read, status, shut down |
 //! | `group::open` | brings state and log together at the start, starts the threads |
-//! | `config` | how a group is opened |
+//! | `config`, `replica_config` | how a group is opened |
 //! | `machine` | what a service provides: tables and `apply` |
 //! | `store` | rows with checksums, the state hash, a store in memory for tests |
-//! | `driver` | the raft thread: batches proposals, performs each Ready in raft's order, changes membership |
+//! | `driver` | the raft thread: batches proposals, processes each Ready, changes membership |
 //! | `incoming` | a snapshot that is being received |
 //! | `backup` | a snapshot in a file, and a directory made from one |
 //! | `reads` | reads that wait for a quorum |
 //! | `terms` | what a daemon does only while its replica leads |
-//! | `marker` | a note that a replica has lived |
+//! | `marker` | a file that records that a replica has run |
 //! | `members` | who belongs to the group |
-//! | `lives` | which process speaks for a peer, if there are two |
+//! | `fencing` | which process is accepted as a peer, if two run under one raft id |
 //! | `peer`, `packet` | the network as the driver sees it, and what is sent over it |
 //! | `apply` | the apply thread: transactions, replies, checkpoints |
 //! | `storage` | raft's view of the log |
@@ -28,7 +29,7 @@
 //! | `state` | the redb file: progress, identity, checkpoints |
 //! | `replica` | the directory: lock, identity file, creation as a whole |
 //! | `salvage` | a damaged log: what a start repairs, what an operator decides |
-//! | `unsound` | a note that a replica is wrong |
+//! | `quarantine` | a file that keeps a replica with wrong rows from being opened |
 //! | `space` | which commands pass when the disk is full |
 //! | `shared` | state that the threads and the handles share |
 //!
@@ -45,9 +46,9 @@ mod backup;
 mod config;
 mod driver;
 mod error;
+mod fencing;
 mod group;
 mod incoming;
-mod lives;
 mod log;
 mod logger;
 mod machine;
@@ -56,9 +57,10 @@ mod members;
 mod metrics;
 mod packet;
 mod peer;
-mod place;
+mod quarantine;
 mod reads;
 mod replica;
+mod replica_config;
 mod salvage;
 mod shared;
 mod space;
@@ -66,7 +68,6 @@ mod state;
 mod storage;
 mod store;
 mod terms;
-mod unsound;
 
 pub use backup::{Backup, BackupInfo, restore};
 pub use config::{COMMAND_BYTES_MAX, GroupConfig, directory};
@@ -78,8 +79,8 @@ pub use group::{Group, GroupStatus, Leadership, Priority};
 pub use machine::{Entry, StateMachine};
 pub use marker::Marker;
 pub use peer::{PeerEndpoint, PeerTransport, SnapshotStream};
-pub use place::Place;
 pub use replica::{IDENTITY, cluster_of};
+pub use replica_config::Place;
 pub use salvage::{Lost, Stopped};
 pub use store::{MemoryStore, ReadView, Row, Rows, Table, Visit, WriteBatch};
 pub use terms::{Follower, Terms};

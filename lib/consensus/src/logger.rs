@@ -4,12 +4,12 @@ use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
 /// Returns the logger for a raft node.
 pub(crate) fn raft_logger() -> Logger {
-    Logger::root(Forward, o!())
+    Logger::root(TracingDrain, o!())
 }
 
-struct Forward;
+struct TracingDrain;
 
-impl Drain for Forward {
+impl Drain for TracingDrain {
     type Ok = ();
     type Err = Never;
 

@@ -1,4 +1,4 @@
-//! A note outside a group's directory that its replica has lived: it ran once, and may have voted.
+//! A note outside a group's directory that its replica has run before, and so may have voted.
 //!
 //! A replica that lost its directory has forgotten its votes and what it acknowledged. Under its
 //! old raft id it could vote a second time in one term, or be counted for entries that it does not
@@ -12,7 +12,7 @@
 //! ```
 //!
 //! The note's name contains group, raft id and incarnation. So a node that joins again under a new
-//! id has not lived.
+//! id has no note.
 //!
 //! Invariants:
 //! * A replica sends nothing before its note is durable, unless it has no place for one (a cluster
@@ -56,12 +56,12 @@ impl Marker {
         Ok(names.iter().any(|found| found == name))
     }
 
-    /// Returns the refusal of a fresh directory whose replica has lived.
+    /// Returns the error for a fresh directory whose replica has run before.
     pub(crate) fn wiped(&self, name: &str, dir: PathBuf, raft_id: u64) -> OpenError {
         OpenError::Wiped { dir, note: self.path(name), raft_id }
     }
 
-    /// Records durably that the replica has lived.
+    /// Records durably that the replica has run.
     pub(crate) fn set(&self, name: &str) -> Result<(), OpenError> {
         if self.is_set(name)? {
             return Ok(());
@@ -75,7 +75,7 @@ impl Marker {
     }
 
     fn failed(&self, action: &'static str, name: &str, source: io::Error) -> OpenError {
-        OpenError::Note { action, path: self.path(name), source }
+        OpenError::MarkerFile { action, path: self.path(name), source }
     }
 }
 

@@ -121,11 +121,13 @@ impl Membership {
                 .map(|member| (member.raft_id, member))
                 .collect();
         }
+
         match node.apply_conf_change(change) {
             Ok(conf_state) => self.conf_state = conf_state,
             // Every replica refuses it for the same reason.
             Err(error) => tracing::warn!(%error, "a change of membership has no effect"),
         }
+
         let gone: Vec<u64> =
             self.members.keys().copied().filter(|id| !self.contains(*id)).collect();
         for raft_id in gone {

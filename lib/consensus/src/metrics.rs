@@ -3,7 +3,7 @@
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
 /// Handles to a group's metrics, registered once.
-pub(crate) struct Metrics {
+pub(crate) struct GroupMetrics {
     /// Entries appended to the log.
     pub(crate) log_entries: Counter,
     /// Bytes of commands appended to the log.
@@ -47,30 +47,30 @@ pub(crate) struct Metrics {
     pub(crate) elections_won: Counter,
 }
 
-impl Metrics {
+impl GroupMetrics {
     pub(crate) fn new(group: &str) -> Self {
-        let group = group.to_owned();
-        Metrics {
-            log_entries: counter!("consensus_log_entries_total", "group" => group.clone()),
-            log_bytes: counter!("consensus_log_bytes_total", "group" => group.clone()),
-            log_sync_seconds: histogram!("consensus_log_sync_seconds", "group" => group.clone()),
-            log_batch_entries: histogram!("consensus_log_batch_entries", "group" => group.clone()),
-            apply_batch_entries: histogram!("consensus_apply_batch_entries", "group" => group.clone()),
-            apply_batch_seconds: histogram!("consensus_apply_batch_seconds", "group" => group.clone()),
-            checkpoint_seconds: histogram!("consensus_checkpoint_seconds", "group" => group.clone()),
-            applied_index: gauge!("consensus_applied_index", "group" => group.clone()),
-            checkpoint_index: gauge!("consensus_checkpoint_index", "group" => group.clone()),
-            proposals_overloaded: counter!("consensus_proposals_overloaded_total", "group" => group.clone()),
-            proposals_full: counter!("consensus_proposals_full_total", "group" => group.clone()),
-            corrupt_rows: counter!("consensus_corrupt_rows_total", "group" => group.clone()),
-            packets_refused: counter!("consensus_packets_refused_total", "group" => group.clone()),
-            messages_unroutable: counter!("consensus_messages_unroutable_total", "group" => group.clone()),
-            state_mismatches: counter!("consensus_state_mismatches_total", "group" => group.clone()),
-            read_rounds: counter!("consensus_read_rounds_total", "group" => group.clone()),
-            snapshots_sent: counter!("consensus_snapshots_sent_total", "group" => group.clone()),
-            snapshots_failed: counter!("consensus_snapshots_failed_total", "group" => group.clone()),
-            snapshots_installed: counter!("consensus_snapshots_installed_total", "group" => group.clone()),
-            elections_won: counter!("consensus_elections_won_total", "group" => group),
+        let labels = [("group", group.to_owned())];
+        GroupMetrics {
+            log_entries: counter!("consensus_log_entries_total", &labels),
+            log_bytes: counter!("consensus_log_bytes_total", &labels),
+            log_sync_seconds: histogram!("consensus_log_sync_seconds", &labels),
+            log_batch_entries: histogram!("consensus_log_batch_entries", &labels),
+            apply_batch_entries: histogram!("consensus_apply_batch_entries", &labels),
+            apply_batch_seconds: histogram!("consensus_apply_batch_seconds", &labels),
+            checkpoint_seconds: histogram!("consensus_checkpoint_seconds", &labels),
+            applied_index: gauge!("consensus_applied_index", &labels),
+            checkpoint_index: gauge!("consensus_checkpoint_index", &labels),
+            proposals_overloaded: counter!("consensus_proposals_overloaded_total", &labels),
+            proposals_full: counter!("consensus_proposals_full_total", &labels),
+            corrupt_rows: counter!("consensus_corrupt_rows_total", &labels),
+            packets_refused: counter!("consensus_packets_refused_total", &labels),
+            messages_unroutable: counter!("consensus_messages_unroutable_total", &labels),
+            state_mismatches: counter!("consensus_state_mismatches_total", &labels),
+            read_rounds: counter!("consensus_read_rounds_total", &labels),
+            snapshots_sent: counter!("consensus_snapshots_sent_total", &labels),
+            snapshots_failed: counter!("consensus_snapshots_failed_total", &labels),
+            snapshots_installed: counter!("consensus_snapshots_installed_total", &labels),
+            elections_won: counter!("consensus_elections_won_total", &labels),
         }
     }
 }

@@ -39,7 +39,7 @@ const MESSAGES_MAX: usize = 4096;
 
 /// The state hash of a replica at an index where all replicas note theirs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Mark {
+pub(crate) struct StateHashMark {
     pub(crate) raft_id: u64,
     pub(crate) index: u64,
     /// High and low half of the hash.
@@ -48,39 +48,39 @@ pub(crate) struct Mark {
 
 /// What precedes the messages. Append fields with `#[serde(default)]`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct PacketHead {
     pub(crate) group: String,
     pub(crate) cluster_id: Uuid,
     pub(crate) from: Member,
     pub(crate) to_raft_id: u64,
     pub(crate) to_incarnation: Uuid,
     /// State hashes that the sender knows, its own and others'.
-    pub(crate) marks: Vec<Mark>,
+    pub(crate) marks: Vec<StateHashMark>,
     /// The sender's clock in ms since 1970, 0 if it is not given.
     #[serde(default)]
     pub(crate) sent_ms: u64,
     /// What the sender's disk has room for: 0 everything, 1 commands that free space, 2 nothing.
     #[serde(default)]
     pub(crate) room: u8,
-    /// The life of the sender's process, drawn when it opened the group.
+    /// The run id of the sender's process, drawn when it opened the group (see `fencing`).
     #[serde(default)]
     pub(crate) life: u64,
-    /// The number of a question which process runs at the receiver's address, 0 for none.
+    /// The number of a probe, which asks which process runs at the receiver's address. 0 for none.
     #[serde(default)]
     pub(crate) question: u64,
-    /// The number of the question that this answers, 0 for none.
+    /// The number of the probe that this packet answers, 0 for none.
     #[serde(default)]
     pub(crate) answer: u64,
 }
 
 /// A packet whose head was checked.
 pub(crate) struct Packet {
-    pub(crate) head: Head,
+    pub(crate) head: PacketHead,
     pub(crate) messages: Vec<Message>,
 }
 
 /// Encodes messages with their head into one or more packets.
-pub(crate) fn encode(head: &Head, messages: &[Message]) -> Vec<Bytes> {
+pub(crate) fn encode(head: &PacketHead, messages: &[Message]) -> Vec<Bytes> {
     let head = message_pack::encode(head);
     let begin = || {
         let mut out = BytesMut::with_capacity(PREFIX_SIZE + head.len() + 256);
@@ -90,6 +90,7 @@ pub(crate) fn encode(head: &Head, messages: &[Message]) -> Vec<Bytes> {
         out.extend_from_slice(&head);
         out
     };
+
     let mut packets = Vec::new();
     let (mut out, mut count) = (begin(), 0);
     for message in messages {
@@ -116,14 +117,14 @@ fn seal(mut out: BytesMut) -> Bytes {
 /// is refused.
 pub(crate) fn decode(
     packet: &[u8],
-    admit: impl FnOnce(&Head) -> Result<(), &'static str>,
+    admit: impl FnOnce(&PacketHead) -> Result<(), &'static str>,
 ) -> Result<Packet, &'static str> {
     decode_of(packet, is_between_peers, admit)
 }
 
 /// Encodes what precedes a snapshot: the packet of raft's message behind its length, then the
 /// snapshot's own head.
-pub(crate) fn encode_call(head: &Head, message: Message, snapshot_head: &[u8]) -> Bytes {
+pub(crate) fn encode_call(head: &PacketHead, message: Message, snapshot_head: &[u8]) -> Bytes {
     let packet = encode(head, &[message]).remove(0);
     let mut out = BytesMut::with_capacity(4 + packet.len() + snapshot_head.len());
     out.extend_from_slice(&(packet.len() as u32).to_le_bytes());
@@ -136,7 +137,7 @@ pub(crate) fn encode_call(head: &Head, message: Message, snapshot_head: &[u8]) -
 /// own head.
 pub(crate) fn decode_call(
     call: &[u8],
-    admit: impl FnOnce(&Head) -> Result<(), &'static str>,
+    admit: impl FnOnce(&PacketHead) -> Result<(), &'static str>,
 ) -> Result<(Packet, &[u8]), &'static str> {
     let (size, rest) = call.split_first_chunk::<4>().ok_or("it is too short")?;
     let (packet, snapshot_head) =
@@ -151,7 +152,7 @@ pub(crate) fn decode_call(
 fn decode_of(
     packet: &[u8],
     is_wanted: impl Fn(MessageType) -> bool,
-    admit: impl FnOnce(&Head) -> Result<(), &'static str>,
+    admit: impl FnOnce(&PacketHead) -> Result<(), &'static str>,
 ) -> Result<Packet, &'static str> {
     let (checked, crc) = packet.split_last_chunk::<4>().ok_or("it is too short")?;
     if crc_fast::crc32_iscsi(checked).to_le_bytes() != *crc {
@@ -161,13 +162,15 @@ fn decode_of(
     if !prefix.starts_with(MAGIC) || word(&prefix[4..8]) != PACKET_FORMAT {
         return Err("it has another format");
     }
+
     let head_size = word(&prefix[8..12]) as usize;
     if head_size > HEAD_BYTES_MAX {
         return Err("its head is too long");
     }
     let (head, mut rest) = rest.split_at_checked(head_size).ok_or("it is too short")?;
-    let head: Head = message_pack::decode(head).map_err(|_| "its head is unreadable")?;
+    let head: PacketHead = message_pack::decode(head).map_err(|_| "its head is unreadable")?;
     admit(&head)?;
+
     let mut messages = Vec::new();
     while !rest.is_empty() {
         let (size, behind) = rest.split_first_chunk::<4>().ok_or("a message is cut off")?;
@@ -176,6 +179,7 @@ fn decode_of(
         if messages.len() == MESSAGES_MAX {
             return Err("it has too many messages");
         }
+
         let message = Message::parse_from_bytes(bytes).map_err(|_| "a message is unreadable")?;
         if message.from != head.from.raft_id || message.to != head.to_raft_id {
             return Err("a message is from or to somebody else");
@@ -214,9 +218,9 @@ fn word(bytes: &[u8]) -> u32 {
 mod tests {
     use super::*;
 
-    fn head() -> Head {
+    fn head() -> PacketHead {
         let address = wire::host::HostPort::new("om1:9002").unwrap();
-        Head {
+        PacketHead {
             group: "om".to_owned(),
             cluster_id: Uuid::from_u128(5),
             from: Member {
@@ -227,7 +231,7 @@ mod tests {
             },
             to_raft_id: 2,
             to_incarnation: Uuid::from_u128(7),
-            marks: vec![Mark { raft_id: 1, index: 10_000, hash: (1, 2) }],
+            marks: vec![StateHashMark { raft_id: 1, index: 10_000, hash: (1, 2) }],
             sent_ms: 300,
             room: 1,
             life: 9,
@@ -286,6 +290,7 @@ mod tests {
             message.set_msg_type(kind);
             assert!(decode(&encode(&head(), &[message])[0], |_| Ok(())).is_err(), "{kind:?}");
         }
+
         let stranger = Message { from: 3, ..heartbeat() };
         assert!(decode(&encode(&head(), &[stranger])[0], |_| Ok(())).is_err());
         assert!(decode(&encode(&head(), &[heartbeat()])[0], |_| Err("no")).is_err());

@@ -23,28 +23,28 @@ const ROUNDS_MAX: usize = 64;
 /// A reader that waits.
 pub(crate) type ReadReply = oneshot::Sender<Result<(), ReadError>>;
 
-struct Waiting {
+struct PendingRead {
     reply: ReadReply,
     /// The tick at which it times out.
     expires: u64,
 }
 
-struct Round {
+struct ReadIndexRound {
     number: u64,
-    reads: Vec<Waiting>,
+    reads: Vec<PendingRead>,
 }
 
 /// All reads that are not answered.
 #[derive(Default)]
-pub(crate) struct Reads {
-    waiting: Vec<Waiting>,
-    rounds: VecDeque<Round>,
+pub(crate) struct ReadIndexQueue {
+    waiting: Vec<PendingRead>,
+    rounds: VecDeque<ReadIndexRound>,
     last_number: u64,
 }
 
-impl Reads {
+impl ReadIndexQueue {
     pub(crate) fn add(&mut self, reply: ReadReply, expires: u64) {
-        self.waiting.push(Waiting { reply, expires });
+        self.waiting.push(PendingRead { reply, expires });
     }
 
     pub(crate) fn wants_round(&self) -> bool {
@@ -59,7 +59,7 @@ impl Reads {
     pub(crate) fn begin(&mut self) -> Vec<u8> {
         self.last_number += 1;
         let reads = std::mem::take(&mut self.waiting);
-        self.rounds.push_back(Round { number: self.last_number, reads });
+        self.rounds.push_back(ReadIndexRound { number: self.last_number, reads });
         self.last_number.to_be_bytes().to_vec()
     }
 
@@ -68,7 +68,7 @@ impl Reads {
         let Ok(number) = context.try_into().map(u64::from_be_bytes) else { return };
         while self.rounds.front().is_some_and(|round| round.number <= number) {
             let round = self.rounds.pop_front().expect("looked at above");
-            round.reads.into_iter().for_each(|read| answer(read, Ok(())));
+            round.reads.into_iter().for_each(|read| respond(read, Ok(())));
         }
     }
 
@@ -76,7 +76,7 @@ impl Reads {
     pub(crate) fn refuse(&mut self, hint: Option<u64>) {
         let reads =
             self.rounds.drain(..).flat_map(|round| round.reads).chain(self.waiting.drain(..));
-        reads.for_each(|read| answer(read, Err(ReadError::NotLeader { hint })));
+        reads.for_each(|read| respond(read, Err(ReadError::NotLeader { hint })));
     }
 
     /// Answers the reads that have timed out. Their rounds stay, because raft may still confirm
@@ -85,13 +85,13 @@ impl Reads {
         let lists = self.rounds.iter_mut().map(|round| &mut round.reads).chain([&mut self.waiting]);
         for list in lists {
             for read in list.extract_if(.., |read| now >= read.expires) {
-                answer(read, Err(ReadError::TimedOut));
+                respond(read, Err(ReadError::TimedOut));
             }
         }
     }
 }
 
-fn answer(read: Waiting, outcome: Result<(), ReadError>) {
+fn respond(read: PendingRead, outcome: Result<(), ReadError>) {
     // The reader may be gone. That does no harm.
     let _ = read.reply.send(outcome);
 }
@@ -102,33 +102,35 @@ mod tests {
 
     #[test]
     fn a_round_answers_only_those_who_came_before_it() {
-        let mut reads = Reads::default();
-        let (early, mut early_answer) = oneshot::channel();
-        let (late, mut late_answer) = oneshot::channel();
+        let mut reads = ReadIndexQueue::default();
+        let (early, mut early_reply) = oneshot::channel();
+        let (late, mut late_reply) = oneshot::channel();
         reads.add(early, 10);
         let context = reads.begin();
         reads.add(late, 10);
+
         reads.confirm(&context);
-        assert!(matches!(early_answer.try_recv(), Ok(Ok(()))));
-        assert!(late_answer.try_recv().is_err());
+        assert!(matches!(early_reply.try_recv(), Ok(Ok(()))));
+        assert!(late_reply.try_recv().is_err());
+
         let context = reads.begin();
         reads.confirm(b"junk");
         reads.confirm(&context);
-        assert!(matches!(late_answer.try_recv(), Ok(Ok(()))));
+        assert!(matches!(late_reply.try_recv(), Ok(Ok(()))));
         assert!(reads.is_empty());
     }
 
     #[test]
     fn late_rounds_are_told_so() {
-        let mut reads = Reads::default();
-        let (asked, mut asked_answer) = oneshot::channel();
-        let (waits, mut waits_answer) = oneshot::channel();
+        let mut reads = ReadIndexQueue::default();
+        let (asked, mut asked_reply) = oneshot::channel();
+        let (waits, mut waits_reply) = oneshot::channel();
         reads.add(asked, 10);
         reads.begin();
         reads.add(waits, 11);
         reads.expire(10);
-        assert!(matches!(asked_answer.try_recv(), Ok(Err(ReadError::TimedOut))));
+        assert!(matches!(asked_reply.try_recv(), Ok(Err(ReadError::TimedOut))));
         reads.refuse(Some(3));
-        assert!(matches!(waits_answer.try_recv(), Ok(Err(ReadError::NotLeader { hint: Some(3) }))));
+        assert!(matches!(waits_reply.try_recv(), Ok(Err(ReadError::NotLeader { hint: Some(3) }))));
     }
 }

@@ -2,12 +2,12 @@
 //!
 //! ```text
 //!  DIR/lock               held by the process that has the group open
-//!  DIR/creating           a replica is being created; if that is cut short, the next start removes the other files
+//!  DIR/creating           a replica is being created; after a crash the next start begins again
 //!  DIR/identity           whose directory this is, 48 bytes; written last
 //!  DIR/log.*, DIR/spare.* segments (see `log`)
 //!  DIR/state.redb         rows (see `state`)
-//!  DIR/state.damaged      the state file was damaged, so the next start reads all of it (see `state`)
-//!  DIR/unsound            this replica was found to be wrong (see `unsound`)
+//!  DIR/state.damaged      the state file was damaged, so the next start reads all of it
+//!  DIR/unsound            this replica was found to be wrong (see `quarantine`)
 //!  DIR/reserve            bytes to give back when the disk is full (see `space`)
 //! ```
 //!
@@ -26,7 +26,7 @@ use platform::disk::{DiskIo, OpenMode};
 use uuid::Uuid;
 
 use crate::error::OpenError;
-use crate::log::{Identity, is_log_file};
+use crate::log::{ReplicaIdentity, is_log_file};
 use crate::space::RESERVE;
 use crate::state::{STATE, STATE_NEW};
 
@@ -47,22 +47,22 @@ const MAGIC: &[u8; 8] = b"FZREPLIC";
 const IDENTITY_SIZE: usize = 48;
 
 /// A locked group directory.
-pub(crate) struct Replica {
+pub(crate) struct ReplicaDir {
     disk: Arc<dyn DiskIo>,
 }
 
-impl Drop for Replica {
+impl Drop for ReplicaDir {
     fn drop(&mut self) {
         // The operating system also releases the lock when the process ends.
         let _ = self.disk.unlock();
     }
 }
 
-impl Replica {
+impl ReplicaDir {
     /// Locks the directory.
-    pub(crate) fn lock(disk: &Arc<dyn DiskIo>) -> Result<Replica, OpenError> {
+    pub(crate) fn lock(disk: &Arc<dyn DiskIo>) -> Result<ReplicaDir, OpenError> {
         match disk.lock() {
-            Ok(true) => Ok(Replica { disk: Arc::clone(disk) }),
+            Ok(true) => Ok(ReplicaDir { disk: Arc::clone(disk) }),
             Ok(false) => Err(OpenError::Locked { dir: PathBuf::from(disk.name()) }),
             Err(error) => Err(io_error("lock", &**disk, "")(error)),
         }
@@ -77,6 +77,7 @@ impl Replica {
             let what = "it is of a layout that was never released".to_owned();
             return Err(self.damaged(OLD_LAYOUT, what));
         }
+
         if has(IDENTITY) {
             if has(CREATING) {
                 self.remove(CREATING)?;
@@ -84,6 +85,7 @@ impl Replica {
             }
             return Ok(true);
         }
+
         let part = names.iter().find(|name| is_ours(name));
         match part {
             Some(_) if has(CREATING) => Ok(false),
@@ -95,7 +97,7 @@ impl Replica {
     /// Creates a replica. `fill` writes its files durably.
     pub(crate) fn create<E: From<OpenError>>(
         &self,
-        identity: Identity,
+        identity: ReplicaIdentity,
         fill: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
         let disk = &*self.disk;
@@ -104,6 +106,7 @@ impl Replica {
         for name in self.names()?.iter().filter(|name| is_ours(name)) {
             self.remove(name)?;
         }
+
         fill()?;
         self.sync_names()?;
         self.write_identity(identity)?;
@@ -112,7 +115,7 @@ impl Replica {
     }
 
     /// Writes the identity file, whole or not at all.
-    pub(crate) fn write_identity(&self, identity: Identity) -> Result<(), OpenError> {
+    pub(crate) fn write_identity(&self, identity: ReplicaIdentity) -> Result<(), OpenError> {
         let disk = &*self.disk;
         let file = disk.open(IDENTITY_NEW, OpenMode::Fresh).map_err(io_error(
             "make",
@@ -124,6 +127,7 @@ impl Replica {
             disk,
             IDENTITY_NEW,
         ))?;
+
         file.sync_all().map_err(io_error("sync", disk, IDENTITY_NEW))?;
         disk.rename(IDENTITY_NEW, IDENTITY).map_err(io_error("rename", disk, IDENTITY_NEW))?;
         self.sync_names()
@@ -131,7 +135,7 @@ impl Replica {
 
     /// Checks that the directory is complete and belongs to `expected`. Returns false if the
     /// identity file is damaged. Then the state must say which replica this is.
-    pub(crate) fn check(&self, expected: Identity) -> Result<bool, OpenError> {
+    pub(crate) fn check(&self, expected: ReplicaIdentity) -> Result<bool, OpenError> {
         let disk = &*self.disk;
         let file = disk
             .open(IDENTITY, OpenMode::Existing)
@@ -145,6 +149,7 @@ impl Replica {
             }
             Err(None) => None,
         };
+
         if let Some(found) = found
             && found != expected
         {
@@ -154,6 +159,7 @@ impl Replica {
                 expected: expected.to_string(),
             });
         }
+
         let names = self.names()?;
         if !names.iter().any(|name| name == STATE) {
             return Err(self.damaged(STATE, "it is missing".to_owned()));
@@ -203,7 +209,7 @@ pub fn cluster_of(disk: &dyn DiskIo) -> Option<Uuid> {
 
 /// Encodes magic, format u32, zero u32, cluster id, raft id u64, zero u32, crc32c of all before it
 /// u32.
-fn encode_identity(identity: Identity) -> Vec<u8> {
+fn encode_identity(identity: ReplicaIdentity) -> Vec<u8> {
     let mut out = Vec::with_capacity(IDENTITY_SIZE);
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&REPLICA_FORMAT.to_le_bytes());
@@ -218,7 +224,7 @@ fn encode_identity(identity: Identity) -> Vec<u8> {
 
 /// Decodes an identity. The error is the format of a file that this program does not know, if it is
 /// an identity at all.
-fn decode_identity(bytes: &[u8]) -> Result<Identity, Option<u32>> {
+fn decode_identity(bytes: &[u8]) -> Result<ReplicaIdentity, Option<u32>> {
     let Some((checked, crc)) = bytes.split_last_chunk::<4>() else { return Err(None) };
     if crc_fast::crc32_iscsi(checked).to_le_bytes() != *crc
         || !checked.starts_with(MAGIC)
@@ -226,6 +232,7 @@ fn decode_identity(bytes: &[u8]) -> Result<Identity, Option<u32>> {
     {
         return Err(None);
     }
+
     let format = u32::from_le_bytes(checked[8..12].try_into().expect("four bytes"));
     if format != REPLICA_FORMAT {
         return Err(Some(format));
@@ -233,7 +240,8 @@ fn decode_identity(bytes: &[u8]) -> Result<Identity, Option<u32>> {
     if bytes.len() != IDENTITY_SIZE {
         return Err(None);
     }
-    Ok(Identity {
+
+    Ok(ReplicaIdentity {
         cluster_id: Uuid::from_slice(&checked[16..32]).expect("sixteen bytes"),
         raft_id: u64::from_le_bytes(checked[32..40].try_into().expect("eight bytes")),
     })
@@ -261,16 +269,16 @@ mod tests {
 
     use super::*;
 
-    fn identity() -> Identity {
-        Identity { cluster_id: Uuid::from_u128(0x1234), raft_id: 3 }
+    fn identity() -> ReplicaIdentity {
+        ReplicaIdentity { cluster_id: Uuid::from_u128(0x1234), raft_id: 3 }
     }
 
     fn fill(disk: &Arc<dyn DiskIo>) -> Result<(), OpenError> {
         disk.open(STATE, OpenMode::Fresh).map(drop).map_err(io_error("write", &**disk, STATE))
     }
 
-    fn created(disk: &Arc<dyn DiskIo>) -> Replica {
-        let replica = Replica::lock(disk).unwrap();
+    fn created(disk: &Arc<dyn DiskIo>) -> ReplicaDir {
+        let replica = ReplicaDir::lock(disk).unwrap();
         assert!(!replica.exists().unwrap());
         replica.create(identity(), || fill(disk)).unwrap();
         replica
@@ -281,10 +289,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let open = || -> Arc<dyn DiskIo> { Arc::new(Directory::open(dir.path()).unwrap()) };
         let replica = created(&open());
-        let Err(error) = Replica::lock(&open()) else { panic!("locked twice") };
+        let Err(error) = ReplicaDir::lock(&open()) else { panic!("locked twice") };
         assert!(error.to_string().contains("in use by another process"), "{error}");
         drop(replica);
-        assert!(Replica::lock(&open()).unwrap().exists().unwrap());
+        assert!(ReplicaDir::lock(&open()).unwrap().exists().unwrap());
     }
 
     #[test]
@@ -293,7 +301,7 @@ mod tests {
         let disk: Arc<dyn DiskIo> = Arc::new(simulated.clone());
         let replica = created(&disk);
         assert!(replica.check(identity()).unwrap());
-        let other = Identity { raft_id: 4, ..identity() };
+        let other = ReplicaIdentity { raft_id: 4, ..identity() };
         assert!(matches!(replica.check(other), Err(OpenError::Foreign { .. })));
 
         let bytes = simulated.contents(IDENTITY).unwrap();
@@ -302,14 +310,17 @@ mod tests {
             assert!(!replica.check(identity()).unwrap(), "byte {at}");
             simulated.damage(IDENTITY, at, &[*byte]);
         }
+
         simulated.damage(IDENTITY, 0, b"?");
         replica.write_identity(identity()).unwrap();
         assert!(replica.check(identity()).unwrap());
+
         disk.rename(IDENTITY, "elsewhere").unwrap();
         assert!(
             matches!(replica.exists(), Err(OpenError::Damaged { .. })),
             "a lost identity is no new replica"
         );
+
         disk.rename("elsewhere", IDENTITY).unwrap();
         disk.remove(STATE).unwrap();
         assert!(replica.exists().unwrap());
@@ -321,7 +332,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("replica")).unwrap();
         let disk: Arc<dyn DiskIo> = Arc::new(Directory::open(dir.path()).unwrap());
-        let refused = Replica::lock(&disk).unwrap().exists().unwrap_err();
+        let refused = ReplicaDir::lock(&disk).unwrap().exists().unwrap_err();
         assert!(refused.to_string().contains("never released"), "{refused}");
     }
 
@@ -331,14 +342,15 @@ mod tests {
             let simulated = SimulatedDisk::new(1 << 20);
             let disk: Arc<dyn DiskIo> = Arc::new(simulated.clone());
             simulated.crash_after(operations, operations);
-            let made =
-                Replica::lock(&disk).and_then(|replica| replica.create(identity(), || fill(&disk)));
+            let made = ReplicaDir::lock(&disk)
+                .and_then(|replica| replica.create(identity(), || fill(&disk)));
             if simulated.cancel_crash() {
                 made.unwrap();
                 return;
             }
+
             let disk: Arc<dyn DiskIo> = Arc::new(simulated.clone());
-            let replica = Replica::lock(&disk).unwrap();
+            let replica = ReplicaDir::lock(&disk).unwrap();
             if !replica.exists().unwrap() {
                 replica.create(identity(), || fill(&disk)).unwrap();
             }
@@ -355,6 +367,7 @@ mod tests {
             text,
             "465a5245504c49430100000000000000000000000000000000000000000012340300000000000000000000001e8bb7ff"
         );
+
         let mut newer = encode_identity(identity());
         newer[8] = 2;
         let crc = crc_fast::crc32_iscsi(&newer[..IDENTITY_SIZE - 4]);

@@ -1,10 +1,11 @@
 //! A damaged log: what a start repairs by itself, and what needs an operator's decision.
 //!
-//! ```text
-//!  nothing is lost: state and readable log hold everything   the start makes a new log of the rest, and says so
-//!  entries may be lost, the replica has no peers             the start is refused; `Stopped::salvage` cuts the log
-//!  entries may be lost, the replica has peers                the start is refused; the replica must be replaced
-//! ```
+//! * If the state and the readable log hold everything, the start makes a new log of the rest, and
+//!   logs a warning.
+//! * If entries may be lost and the replica has no peers, the start is refused.
+//!   [`Stopped::salvage`] then cuts the log.
+//! * If entries may be lost and the replica has peers, the start is refused. The replica must be
+//!   replaced.
 //!
 //! A replica with peers is never cut back. Its peers count it for entries that it would no longer
 //! hold, and it could vote twice in one term.
@@ -14,13 +15,13 @@
 use crate::config::GroupConfig;
 use crate::error::{LogError, OpenError, StoreError};
 use crate::group::open::{log_config, open_reserve, state_config};
-use crate::log::{LogConfig, SegmentedLog, Survey};
+use crate::log::{LogConfig, LogSurvey, SegmentedLog};
 use crate::machine::StateMachine;
 use crate::members::Membership;
-use crate::replica::Replica;
-use crate::state::{Progress, StateFile};
+use crate::quarantine;
+use crate::replica::ReplicaDir;
+use crate::state::{AppliedProgress, StateFile};
 use crate::store::ReadView;
-use crate::unsound;
 
 use raft::eraftpb::EntryType;
 
@@ -28,31 +29,39 @@ use raft::eraftpb::EntryType;
 pub(crate) fn open_log(
     config: &LogConfig,
     raft_id: u64,
-    progress: &Progress,
+    progress: &AppliedProgress,
 ) -> Result<SegmentedLog, OpenError> {
     let damage = match SegmentedLog::open(config.clone()) {
         Err(LogError::Damaged { what, .. }) => what,
         outcome => return Ok(outcome?),
     };
-    let survey = Survey::read(config, (progress.applied_index, progress.applied_term))?;
+
+    let survey = LogSurvey::read(config, (progress.applied_index, progress.applied_term))?;
     let is_alone = is_alone(&survey, raft_id, progress);
     let dir = std::path::PathBuf::from(config.disk.name());
-    if !survey.is_whole(is_alone) {
+    if !survey.is_lossless(is_alone) {
         return Err(match is_alone {
-            true => OpenError::Cut { dir, what: damage },
+            true => OpenError::NeedsSalvage { dir, what: damage },
             false => LogError::Damaged { dir, what: damage }.into(),
         });
     }
+
     tracing::warn!(
         group = %config.name,
         damage,
         "the log was damaged, and nothing is lost: the state holds what the damage hit. A new \
          log takes its place. Look after the disk"
     );
+
     // The old segments hold nothing that is still needed.
-    for name in survey.begin_anew(config, None)? {
+    for name in survey.rebuild(config, None)? {
         if let Err(error) = config.disk.remove(&name) {
-            tracing::warn!(group = %config.name, name, %error, "a damaged log segment cannot be removed");
+            tracing::warn!(
+                group = %config.name,
+                name,
+                %error,
+                "a damaged log segment cannot be removed"
+            );
         }
     }
     Ok(SegmentedLog::open(config.clone())?)
@@ -60,7 +69,7 @@ pub(crate) fn open_log(
 
 /// Returns whether the replica has no peers, neither in its state nor by a change that its log
 /// still holds.
-fn is_alone(survey: &Survey, raft_id: u64, progress: &Progress) -> bool {
+fn is_alone(survey: &LogSurvey, raft_id: u64, progress: &AppliedProgress) -> bool {
     let membership =
         Membership::new(progress.conf_state.clone(), &progress.members, &progress.former);
     let changes = survey
@@ -73,11 +82,11 @@ fn is_alone(survey: &Survey, raft_id: u64, progress: &Progress) -> bool {
 /// A group that no process has open, with what a start would find.
 pub struct Stopped {
     log_config: LogConfig,
-    survey: Survey,
+    survey: LogSurvey,
     damage: Option<String>,
     // Dropped last, and the lock after it, so that the next process finds the files closed.
     state: StateFile,
-    _replica: Replica,
+    _replica: ReplicaDir,
 }
 
 /// What [`Stopped::salvage`] gives up.
@@ -96,18 +105,20 @@ impl Stopped {
     /// The errors of a start, except for lost entries of a log.
     pub fn open<M: StateMachine>(config: &GroupConfig) -> Result<Self, OpenError> {
         config.check()?;
-        let replica = Replica::lock(&config.disk)?;
-        unsound::refuse(&*config.disk, config.raft_id)?;
+        let replica = ReplicaDir::lock(&config.disk)?;
+        quarantine::refuse(&*config.disk, config.raft_id)?;
         replica.check(config.identity())?;
+
         let reserve = open_reserve(config)?;
         let (state, progress) = StateFile::open(&state_config::<M>(config, &reserve))?;
         let log_config = log_config(config, &progress);
         let damage = match open_log(&log_config, config.raft_id, &progress) {
             Ok(_) => None,
-            Err(OpenError::Cut { what, .. }) => Some(what),
+            Err(OpenError::NeedsSalvage { what, .. }) => Some(what),
             Err(error) => return Err(error),
         };
-        let survey = Survey::read(&log_config, (progress.applied_index, progress.applied_term))?;
+
+        let survey = LogSurvey::read(&log_config, (progress.applied_index, progress.applied_term))?;
         Ok(Self { log_config, survey, damage, state, _replica: replica })
     }
 
@@ -147,7 +158,7 @@ impl Stopped {
     /// # Errors
     /// If the directory cannot be written. It is then as before, or cut.
     pub fn salvage(self, command: Vec<u8>) -> Result<Vec<String>, OpenError> {
-        let kept = self.survey.begin_anew(&self.log_config, Some(command))?;
+        let kept = self.survey.rebuild(&self.log_config, Some(command))?;
         // Open the new log as a start does, so that a failure shows now.
         SegmentedLog::open(self.log_config.clone())?;
         Ok(kept)

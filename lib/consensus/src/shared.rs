@@ -11,20 +11,20 @@ use tokio::sync::oneshot;
 
 use wire::group::{Member, MemberInfo, MembershipChange};
 
-use crate::driver::{Install, SendEvent};
+use crate::driver::{InstallRequest, SnapshotEvent};
 use crate::error::{ChangeError, ProposeError, ReadError, StoreError};
+use crate::fencing::{self, PeerFencing, Probe};
 use crate::group::{GroupStatus, Leadership, Priority};
-use crate::lives::{self, Lives, Question};
 use crate::members::Membership;
-use crate::metrics::Metrics;
-use crate::packet::{Mark, Packet};
+use crate::metrics::GroupMetrics;
+use crate::packet::{Packet, StateHashMark};
 use crate::reads::ReadReply;
 use crate::state::{StateDb, view_of};
 use crate::store::{ReadView, Table};
 
 /// The phase of a group's life.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum GroupPhase {
     /// Recovering, or another replica leads.
     Following,
     /// This replica leads and has applied an entry of its term.
@@ -34,21 +34,21 @@ pub(crate) enum Phase {
 }
 
 /// An input of the raft thread.
-pub(crate) enum Input<R> {
+pub(crate) enum DriverInput<R> {
     Propose(Proposal<R>),
     Read(ReadReply),
     Packet(Box<Packet>),
     Change(MembershipChange, ChangeReply),
     Transfer(u64, ChangeReply),
     /// A snapshot lies beside the state, complete and durable.
-    Install(Box<Install>),
-    /// The outcome for a snapshot to a peer: the peer's raft id, the number of the send, and the
-    /// event.
-    Send(u64, u64, SendEvent),
-    /// Another process may run under a peer's raft id, so the peer's address is to be asked.
-    Ask(Question),
+    Install(Box<InstallRequest>),
+    /// The outcome for a snapshot to a peer: the peer's raft id, the number of the transfer, and
+    /// the event.
+    SnapshotTransfer(u64, u64, SnapshotEvent),
+    /// Another process may run under a peer's raft id, so the peer's address must be probed.
+    SendProbe(Probe),
     /// A peer asks which process runs here. The number goes back to it.
-    Asked(Box<Member>, u64),
+    AnswerProbe(Box<Member>, u64),
     Tick,
     /// Something that the raft thread looks at has changed: apply has room again, or made a
     /// checkpoint.
@@ -72,33 +72,33 @@ pub(crate) struct Proposal<R> {
 /// The channel back to a proposer. If it is dropped unanswered, the outcome is unknown.
 pub(crate) struct Reply<R> {
     sender: oneshot::Sender<Result<R, ProposeError>>,
-    _ticket: Ticket,
+    _permit: ProposalPermit,
 }
 
-/// One of the limited places for commands under way.
-pub(crate) struct Ticket(Arc<Shared>);
+/// Counts a command as under way until it is dropped.
+pub(crate) struct ProposalPermit(Arc<GroupShared>);
 
 /// State shared by threads and handles.
-pub(crate) struct Shared {
+pub(crate) struct GroupShared {
     pub(crate) name: String,
     pub(crate) raft_id: u64,
     /// The group's directory.
     pub(crate) disk: Arc<dyn DiskIo>,
     pub(crate) tables: &'static [Table],
-    pub(crate) metrics: Metrics,
+    pub(crate) metrics: GroupMetrics,
     pub(crate) status: Mutex<GroupStatus>,
-    pub(crate) phase: watch::Sender<Phase>,
+    pub(crate) phase: watch::Sender<GroupPhase>,
     /// `None` once the group has stopped, which ends the receivers.
     leadership: Mutex<Option<watch::Sender<Leadership>>>,
     pub(crate) membership: Mutex<Arc<Membership>>,
     /// The members as the raft thread last saw them.
     pub(crate) member_infos: Mutex<Vec<MemberInfo>>,
     /// The number of this process, among all that ever ran as this replica.
-    pub(crate) life: u64,
+    pub(crate) run_id: u64,
     /// The processes that speak for peers.
-    pub(crate) lives: Mutex<Lives>,
+    pub(crate) fencing: Mutex<PeerFencing>,
     /// This replica's state hashes at the indices where all replicas note theirs.
-    marks: Mutex<Vec<Mark>>,
+    marks: Mutex<Vec<StateHashMark>>,
     /// This replica has no peers, so no other one could lead.
     pub(crate) alone: AtomicBool,
     pub(crate) stop_wanted: AtomicBool,
@@ -127,7 +127,7 @@ pub(crate) struct Shared {
     view: Mutex<Option<Arc<ReadView>>>,
 }
 
-impl Shared {
+impl GroupShared {
     pub(crate) fn new(
         name: &str,
         raft_id: u64,
@@ -139,12 +139,13 @@ impl Shared {
     ) -> Self {
         let leadership = Leadership { term: status.term, is_leading: false, leader: None };
         db.health().begin_use();
-        Shared {
+
+        GroupShared {
             leadership: Mutex::new(Some(watch::Sender::new(leadership))),
             membership: Mutex::new(Arc::new(membership)),
             member_infos: Mutex::default(),
-            life: lives::draw(),
-            lives: Mutex::default(),
+            run_id: fencing::random_id(),
+            fencing: Mutex::default(),
             marks: Mutex::default(),
             alone: AtomicBool::new(false),
             stop_wanted: AtomicBool::new(false),
@@ -153,9 +154,9 @@ impl Shared {
             raft_id,
             disk,
             tables,
-            metrics: Metrics::new(name),
+            metrics: GroupMetrics::new(name),
             status: Mutex::new(status),
-            phase: watch::Sender::new(Phase::Following),
+            phase: watch::Sender::new(GroupPhase::Following),
             leading: AtomicBool::new(false),
             leader_term: AtomicU64::new(0),
             applied_index: AtomicU64::new(status.applied_index),
@@ -183,8 +184,9 @@ impl Shared {
         if self.leader_term.swap(leader_term, Ordering::AcqRel) != leader_term {
             // The planted bug: a new leader is asked at once, and answers from what it has applied.
             let early = leader_term != 0 && wire::planted::read_before_term_start();
-            self.set_phase(if early { Phase::Leading } else { Phase::Following });
+            self.set_phase(if early { GroupPhase::Leading } else { GroupPhase::Following });
         }
+
         let is_leading = self.leading.load(Ordering::Acquire);
         announce(
             &sender,
@@ -200,21 +202,21 @@ impl Shared {
         if !leads || self.leading.load(Ordering::Acquire) {
             return false;
         }
-        self.set_phase(Phase::Leading);
+        self.set_phase(GroupPhase::Leading);
         let leader = Some(self.status.lock().leader);
         announce(&sender, Leadership { term: applied_term, is_leading: true, leader });
         true
     }
 
-    fn set_phase(&self, phase: Phase) {
-        self.leading.store(phase == Phase::Leading, Ordering::Release);
+    fn set_phase(&self, phase: GroupPhase) {
+        self.leading.store(phase == GroupPhase::Leading, Ordering::Release);
         self.phase.send_if_modified(|current| std::mem::replace(current, phase) != phase);
     }
 
     /// Notes that the threads have ended.
     pub(crate) fn note_stopped(&self) {
         self.leadership.lock().take();
-        self.set_phase(Phase::Stopped);
+        self.set_phase(GroupPhase::Stopped);
     }
 
     pub(crate) fn follow_leadership(&self) -> watch::Receiver<Leadership> {
@@ -227,7 +229,7 @@ impl Shared {
         }
     }
 
-    pub(crate) fn note_mark(&self, mark: Mark) {
+    pub(crate) fn note_mark(&self, mark: StateHashMark) {
         let mut marks = self.marks.lock();
         if marks.len() == MARKS_MAX {
             marks.remove(0);
@@ -235,7 +237,7 @@ impl Shared {
         marks.push(mark);
     }
 
-    pub(crate) fn marks(&self) -> Vec<Mark> {
+    pub(crate) fn marks(&self) -> Vec<StateHashMark> {
         self.marks.lock().clone()
     }
 
@@ -291,27 +293,29 @@ fn announce(sender: &Option<watch::Sender<Leadership>>, now: Leadership) {
     }
 }
 
-impl Ticket {
-    /// Takes one of `count_max` places, if one is free.
-    pub(crate) fn take(shared: &Arc<Shared>, count_max: usize) -> Option<Ticket> {
+impl ProposalPermit {
+    /// Takes one of `count_max` permits, if one is free.
+    pub(crate) fn take(shared: &Arc<GroupShared>, count_max: usize) -> Option<ProposalPermit> {
         if shared.in_flight.fetch_add(1, Ordering::AcqRel) >= count_max {
             shared.in_flight.fetch_sub(1, Ordering::AcqRel);
             return None;
         }
-        Some(Ticket(Arc::clone(shared)))
+        Some(ProposalPermit(Arc::clone(shared)))
     }
 }
 
-impl Drop for Ticket {
+impl Drop for ProposalPermit {
     fn drop(&mut self) {
         self.0.in_flight.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
 impl<R> Reply<R> {
-    pub(crate) fn new(ticket: Ticket) -> (Self, oneshot::Receiver<Result<R, ProposeError>>) {
+    pub(crate) fn new(
+        permit: ProposalPermit,
+    ) -> (Self, oneshot::Receiver<Result<R, ProposeError>>) {
         let (sender, receiver) = oneshot::channel();
-        (Reply { sender, _ticket: ticket }, receiver)
+        (Reply { sender, _permit: permit }, receiver)
     }
 
     /// Answers the proposer, which may be gone.

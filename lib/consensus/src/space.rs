@@ -56,24 +56,25 @@ impl Admission {
 
 /// The reserve file of a group and the free space around it.
 #[derive(Debug)]
-pub(crate) struct Reserve {
+pub(crate) struct SpaceReserve {
     disk: Arc<dyn DiskIo>,
     file: Mutex<Arc<dyn BlockFile>>,
     size: u64,
     left: AtomicU64,
 }
 
-impl Reserve {
+impl SpaceReserve {
     /// Creates or opens the reserve and fills it up as far as there is room.
-    pub(crate) fn open(disk: &Arc<dyn DiskIo>, size: u64) -> io::Result<Reserve> {
+    pub(crate) fn open(disk: &Arc<dyn DiskIo>, size: u64) -> io::Result<SpaceReserve> {
         let file = disk.open(RESERVE, OpenMode::Either)?;
         let left = file.length()?;
-        let reserve = Reserve {
+        let reserve = SpaceReserve {
             disk: Arc::clone(disk),
             file: Mutex::new(file),
             size,
             left: AtomicU64::new(left),
         };
+
         if left > size {
             reserve.file.lock().set_length(size)?;
             reserve.left.store(size, Ordering::Release);
@@ -114,6 +115,7 @@ impl Reserve {
         if left == self.size || self.free()? < (self.size - left) + free_min {
             return Ok(());
         }
+
         let file = self.file.lock();
         match file.allocate(left, self.size - left) {
             Ok(()) => self.left.store(self.size, Ordering::Release),
@@ -144,14 +146,16 @@ mod tests {
     fn a_used_reserve_lets_pass_less_and_fills_up_again() {
         let disk = SimulatedDisk::new(64 * SIZE);
         let disk: Arc<dyn DiskIo> = Arc::new(disk);
-        let reserve = Reserve::open(&disk, SIZE).unwrap();
+        let reserve = SpaceReserve::open(&disk, SIZE).unwrap();
         assert_eq!(reserve.admission(0).unwrap(), Admission::All);
         assert_eq!(reserve.admission(u64::MAX / 2).unwrap(), Admission::FreeingOnly);
+
         assert!(reserve.release(SIZE / 4).unwrap());
         assert_eq!(disk.open(RESERVE, OpenMode::Existing).unwrap().length().unwrap(), SIZE / 4 * 3);
         assert_eq!(reserve.admission(u64::MAX / 2).unwrap(), Admission::FreeingOnly);
         assert!(reserve.release(SIZE / 2).unwrap());
         assert_eq!(reserve.admission(u64::MAX / 2).unwrap(), Admission::Nothing);
+
         assert!(reserve.release(SIZE).unwrap());
         assert!(!reserve.release(1).unwrap(), "nothing is left to give");
         assert_eq!(reserve.admission(0).unwrap(), Admission::All);
@@ -162,8 +166,8 @@ mod tests {
     fn a_smaller_reserve_is_cut_at_open() {
         let disk = SimulatedDisk::new(64 * SIZE);
         let disk: Arc<dyn DiskIo> = Arc::new(disk);
-        drop(Reserve::open(&disk, SIZE).unwrap());
-        let reserve = Reserve::open(&disk, SIZE / 2).unwrap();
+        drop(SpaceReserve::open(&disk, SIZE).unwrap());
+        let reserve = SpaceReserve::open(&disk, SIZE / 2).unwrap();
         assert_eq!(reserve.left.load(Ordering::Acquire), SIZE / 2);
     }
 }

@@ -29,16 +29,16 @@ pub(crate) struct LogStore {
     /// it.
     hard_state: HardState,
     conf_state: ConfState,
-    desk: RefCell<Desk>,
+    snapshot_requests: RefCell<SnapshotRequests>,
 }
 
 /// Snapshots for peers: what raft asks of the driver, and what the driver has made.
 #[derive(Debug, Default)]
-pub(crate) struct Desk {
+pub(crate) struct SnapshotRequests {
     /// Peers that raft wants to send a snapshot to.
-    pub(crate) wanted: BTreeSet<u64>,
+    pub(crate) requested: BTreeSet<u64>,
     /// Snapshots that can be sent at once, by peer.
-    pub(crate) made: BTreeMap<u64, SnapshotMetadata>,
+    pub(crate) prepared: BTreeMap<u64, SnapshotMetadata>,
 }
 
 impl LogStore {
@@ -50,13 +50,13 @@ impl LogStore {
         hard_state: HardState,
         conf_state: ConfState,
     ) -> Self {
-        let (recent, desk) = (VecDeque::new(), RefCell::default());
-        LogStore { group: group.to_owned(), log, recent, hard_state, conf_state, desk }
+        let (recent, snapshot_requests) = (VecDeque::new(), RefCell::default());
+        LogStore { group: group.to_owned(), log, recent, hard_state, conf_state, snapshot_requests }
     }
 
     /// Returns the snapshots for peers.
-    pub(crate) fn desk(&mut self) -> &mut Desk {
-        self.desk.get_mut()
+    pub(crate) fn snapshot_requests(&mut self) -> &mut SnapshotRequests {
+        self.snapshot_requests.get_mut()
     }
 
     /// Discards all entries, because the state came from a snapshot and is durable. Durable when it
@@ -86,16 +86,19 @@ impl LogStore {
         if let Some(hard_state) = hard_state {
             self.hard_state = hard_state.clone();
         }
+
         if let Err(error) = self.log.append(&entries, &self.hard_state) {
             fatal(&self.group, "cannot append to the log", &error);
         }
         wire::failpoint::hit("consensus_log_appended");
+
         if must_sync && !wire::planted::log_not_synced() {
             if let Err(error) = self.log.sync() {
                 fatal(&self.group, "cannot sync the log", &error);
             }
             wire::failpoint::hit("consensus_log_synced");
         }
+
         if let Some(first) = entries.first() {
             while self.recent.back().is_some_and(|last| last.index >= first.index) {
                 self.recent.pop_back();
@@ -115,14 +118,14 @@ impl LogStore {
     /// Writes a record behind the last entries, which says that they were durable. After a kill,
     /// damage to them is then noticed. It is not synced, so after a power cut the damage may pass
     /// for an unfinished batch.
-    pub(crate) fn witness(&mut self) {
+    pub(crate) fn confirm_durable(&mut self) {
         if let Err(error) = self.log.append(&[], &self.hard_state) {
             fatal(&self.group, "cannot append to the log", &error);
         }
     }
 
     /// Drops the copies of entries that were handed to apply.
-    pub(crate) fn handed(&mut self, index: u64) {
+    pub(crate) fn evict_through(&mut self, index: u64) {
         while self.recent.front().is_some_and(|first| first.index <= index) {
             self.recent.pop_front();
         }
@@ -173,6 +176,7 @@ impl Storage for LogStore {
             high - 1,
             self.log.last_index()
         );
+
         if self.recent.front().is_some_and(|first| first.index <= low) {
             return Ok(from_recent(&self.recent, low, high, size_max));
         }
@@ -200,13 +204,13 @@ impl Storage for LogStore {
     /// Returns the snapshot that the driver has made for a peer that has fallen behind. If there is
     /// none yet, raft asks again.
     fn snapshot(&self, _request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        let mut desk = self.desk.borrow_mut();
-        if let Some(metadata) = desk.made.get(&to) {
+        let mut snapshot_requests = self.snapshot_requests.borrow_mut();
+        if let Some(metadata) = snapshot_requests.prepared.get(&to) {
             let mut snapshot = Snapshot::default();
             snapshot.set_metadata(metadata.clone());
             return Ok(snapshot);
         }
-        desk.wanted.insert(to);
+        snapshot_requests.requested.insert(to);
         Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable))
     }
 }

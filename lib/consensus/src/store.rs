@@ -34,7 +34,7 @@ use redb::{AccessGuard, ReadableDatabase, ReadableTable, TableDefinition};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::error::StoreError;
-use crate::state::{Health, Progress, StateDb};
+use crate::state::{AppliedProgress, StateDb, StateHealth};
 
 /// Bytes in front of each stored value: the row's CRC32C.
 const CRC_SIZE: usize = 4;
@@ -174,14 +174,14 @@ pub struct WriteBatch<'t> {
     /// The number of rows put or deleted in this batch. It decides when a checkpoint is due.
     written: u64,
     scratch: Vec<u8>,
-    undo: Vec<Undo>,
+    undo: Vec<UndoRecord>,
     undo_hash: u128,
     /// `None` for a store in memory or a new file.
-    health: Option<&'t Health>,
+    health: Option<&'t StateHealth>,
 }
 
 /// What a write of the current entry replaced.
-struct Undo {
+struct UndoRecord {
     table: Table,
     row_key: Vec<u8>,
     /// The stored bytes, checksum included; `None` where there was no row.
@@ -209,7 +209,7 @@ impl<'t> WriteBatch<'t> {
     }
 
     /// Makes the batch look twice for rows that are not found, once the state has damaged rows.
-    pub(crate) fn beside_damage(self, health: &'t Health) -> Self {
+    pub(crate) fn with_health(self, health: &'t StateHealth) -> Self {
         WriteBatch { health: Some(health), ..self }
     }
 
@@ -227,6 +227,7 @@ impl<'t> WriteBatch<'t> {
         let hash = xxh3_128(&scratch);
         scratch.extend_from_slice(&crc.to_le_bytes());
         scratch.extend_from_slice(value);
+
         let replaced = self
             .opened(table)?
             .insert(row_key, &scratch[row_size..])?
@@ -267,9 +268,10 @@ impl<'t> WriteBatch<'t> {
             Err(StoreError::Corrupt { row_key, .. }) => row_key,
             outcome => return outcome,
         };
+
         let stored =
             self.opened(table)?.remove(row_key.as_slice())?.map(|guard| guard.value().to_vec());
-        self.undo.push(Undo { table, row_key, stored });
+        self.undo.push(UndoRecord { table, row_key, stored });
         self.written += 1;
         self.state_hash = self.hash_of_readable_rows()?;
         Ok(true)
@@ -333,15 +335,16 @@ impl<'t> WriteBatch<'t> {
             });
             if intact.is_none() {
                 let error = table.corrupt(&row_key);
-                self.restore(Undo { table, row_key, stored })?;
+                self.restore(UndoRecord { table, row_key, stored })?;
                 return Err(error);
             }
             self.state_hash = self.state_hash.wrapping_sub(xxh3_128(scratch));
         } else if let Err(error) = self.check_missing(table, &row_key) {
-            self.restore(Undo { table, row_key, stored })?;
+            self.restore(UndoRecord { table, row_key, stored })?;
             return Err(error);
         }
-        self.undo.push(Undo { table, row_key, stored });
+
+        self.undo.push(UndoRecord { table, row_key, stored });
         self.written += 1;
         Ok(())
     }
@@ -352,10 +355,10 @@ impl<'t> WriteBatch<'t> {
     /// forever, in tables whose keys ascend. So a neighbour counts only if its value fits its
     /// checksum under the key that was looked for.
     fn check_missing(&self, table: Table, row_key: &[u8]) -> Result<(), StoreError> {
-        if !self.health.is_some_and(Health::has_damaged_rows) {
+        if !self.health.is_some_and(StateHealth::has_damaged_rows) {
             return Ok(());
         }
-        for row in rows_beside(self.open_at(table)?, row_key)? {
+        for row in neighbours(self.open_at(table)?, row_key)? {
             let (found, stored) = row?;
             if unseal_row(table.name, row_key, stored.value()).is_some() {
                 return Err(table.corrupt(found.value()));
@@ -364,7 +367,7 @@ impl<'t> WriteBatch<'t> {
         Ok(())
     }
 
-    fn restore(&mut self, undo: Undo) -> Result<(), StoreError> {
+    fn restore(&mut self, undo: UndoRecord) -> Result<(), StoreError> {
         let table = self.opened(undo.table)?;
         match &undo.stored {
             Some(bytes) => table.insert(undo.row_key.as_slice(), bytes.as_slice())?,
@@ -385,6 +388,7 @@ impl<'t> WriteBatch<'t> {
             "table {} is not declared at its index",
             table.name
         );
+
         let cell = &self.open[table.index];
         if cell.get().is_none() {
             let opened = self.txn.open_table(table.definition())?;
@@ -460,7 +464,7 @@ impl ReadView {
     }
 
     /// Returns how far the log is applied to its rows.
-    pub(crate) fn progress(&self) -> Result<Progress, StoreError> {
+    pub(crate) fn progress(&self) -> Result<AppliedProgress, StoreError> {
         crate::state::read_progress(&self.txn)
     }
 
@@ -472,10 +476,12 @@ impl ReadView {
             "table {} is not declared at its index",
             table.name
         );
+
         let cell = &self.open[table.index];
         if let Some(opened) = cell.get() {
             return Ok(opened.as_ref());
         }
+
         let opened = match self.txn.open_table(table.definition()) {
             Ok(opened) => Some(opened),
             Err(redb::TableError::TableDoesNotExist(_)) => None,
@@ -491,7 +497,7 @@ impl Rows for ReadView {
         let Some(opened) = self.open_at(table)? else { return Ok(None) };
         let found = get_row(opened, table, row_key)?;
         if found.is_none() && self.db.as_ref().is_some_and(|db| db.health().has_damaged_rows()) {
-            check_beside(opened, table, row_key)?;
+            check_neighbours(opened, table, row_key)?;
         }
         Ok(found)
     }
@@ -643,8 +649,12 @@ fn get_row(
 
 /// Checks the rows beside a key that was not found, because a damaged one may be the row that was
 /// looked for.
-fn check_beside(opened: &OpenReadTable, table: Table, row_key: &[u8]) -> Result<(), StoreError> {
-    for row in rows_beside(opened, row_key)? {
+fn check_neighbours(
+    opened: &OpenReadTable,
+    table: Table,
+    row_key: &[u8],
+) -> Result<(), StoreError> {
+    for row in neighbours(opened, row_key)? {
         let (found, stored) = row?;
         checked(table, found.value(), stored.value())?;
     }
@@ -652,7 +662,7 @@ fn check_beside(opened: &OpenReadTable, table: Table, row_key: &[u8]) -> Result<
 }
 
 /// Returns the rows before and after a key.
-fn rows_beside<'o>(
+fn neighbours<'o>(
     opened: &'o impl ReadableTable<&'static [u8], &'static [u8]>,
     row_key: &[u8],
 ) -> Result<impl Iterator<Item = StoredRow<'o>>, StoreError> {
@@ -770,6 +780,7 @@ mod tests {
             assert!(!batch.delete(COLOUR, b"z").unwrap());
             batch.put(FRUIT, b"apple", b"green").unwrap();
         });
+
         assert_eq!(other.state_hash(), filled().state_hash());
         other.write(|batch| batch.put(COLOUR, b"apple", b"green").unwrap());
         assert_ne!(other.state_hash(), filled().state_hash());
@@ -788,6 +799,7 @@ mod tests {
             batch.delete(FRUIT, b"apple").unwrap();
             batch.rollback_entry().unwrap();
         });
+
         let mut expected = filled();
         expected.write(|batch| batch.put(FRUIT, b"apple", b"red").unwrap());
         assert_eq!(scanned(&store.view(), b"", None), ["apple", "banana", "cherry"]);
@@ -800,6 +812,7 @@ mod tests {
         let mut store = filled();
         let state_hash = store.state_hash();
         store.corrupt_row(FRUIT, b"banana");
+
         let view = store.view();
         assert!(matches!(
             view.get(FRUIT, b"banana"),
@@ -809,6 +822,7 @@ mod tests {
         assert_eq!(view.get(FRUIT, b"cherry").unwrap().unwrap(), b"red");
         let refused = view.scan(FRUIT, b"", None, &mut |_, _| ControlFlow::Continue(()));
         assert!(matches!(refused, Err(StoreError::Corrupt { .. })));
+
         store.write(|batch| {
             assert!(matches!(batch.put(FRUIT, b"banana", b"x"), Err(StoreError::Corrupt { .. })));
             assert!(matches!(batch.delete(FRUIT, b"banana"), Err(StoreError::Corrupt { .. })));
@@ -822,6 +836,7 @@ mod tests {
         let mut store = filled();
         let before = store.state_hash();
         store.corrupt_row(FRUIT, b"banana");
+
         store.write(|batch| {
             batch.begin_entry();
             assert!(batch.discard(FRUIT, b"banana").unwrap());
@@ -829,6 +844,7 @@ mod tests {
         });
         assert_eq!(store.state_hash(), before);
         assert!(matches!(store.view().get(FRUIT, b"banana"), Err(StoreError::Corrupt { .. })));
+
         store.write(|batch| {
             assert!(batch.discard(FRUIT, b"banana").unwrap());
             assert!(!batch.discard(FRUIT, b"banana").unwrap());

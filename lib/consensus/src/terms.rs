@@ -1,11 +1,11 @@
 //! Terms of leadership: what a daemon does only while its replica leads.
 //!
 //! ```text
-//!   leadership changes --> this replica leads term T --> `begun` returns T, and the daemon starts its work
-//!                      --> it does not, or leads T'  --> `ended` returns, and the daemon drops that work
+//!   this replica leads term T --> `begun` returns T, and the daemon starts its work
+//!   it does not, or leads T'  --> `ended` returns, and the daemon drops that work
 //! ```
 //!
-//! A term that begins and ends between two looks is skipped, because only the newest state counts.
+//! A term that begins and ends between two polls is skipped, because only the newest state counts.
 //!
 //! Invariants:
 //! * `begun` returns only once an entry of the term is applied here, so that the daemon reads
@@ -35,7 +35,9 @@ impl Terms {
         tokio::select! {
             biased;
             _ = self.stop.wait_for(|stop| *stop) => None,
-            begun = self.leadership.wait_for(|now| now.is_leading) => begun.ok().map(|now| now.term),
+            begun = self.leadership.wait_for(|now| now.is_leading) => {
+                begun.ok().map(|now| now.term)
+            }
         }
     }
 
@@ -45,7 +47,9 @@ impl Terms {
         tokio::select! {
             biased;
             _ = self.stop.wait_for(|stop| *stop) => false,
-            ended = self.leadership.wait_for(|now| !now.is_leading || now.term != term) => ended.is_ok(),
+            ended = self.leadership.wait_for(|now| !now.is_leading || now.term != term) => {
+                ended.is_ok()
+            }
         }
     }
 }

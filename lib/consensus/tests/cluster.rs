@@ -5,7 +5,7 @@
 mod common;
 
 use bytes::Bytes;
-use common::net::{Net, member};
+use common::net::{TestCluster, member};
 use common::{REGISTER, Registers};
 use consensus::{
     ChangeError, Group, GroupConfig, OpenError, PeerEndpoint, ProposeError, ReadError, Rows,
@@ -13,7 +13,7 @@ use consensus::{
 use wire::group::{MemberRole, MembershipChange};
 
 async fn set(
-    net: &Net,
+    net: &TestCluster,
     group: &Group<Registers>,
     name: &str,
     value: &str,
@@ -21,7 +21,11 @@ async fn set(
     net.during(group.propose(Bytes::from(format!("set {name} {value}")))).await
 }
 
-async fn get(net: &Net, group: &Group<Registers>, name: &str) -> Result<Option<String>, ReadError> {
+async fn get(
+    net: &TestCluster,
+    group: &Group<Registers>,
+    name: &str,
+) -> Result<Option<String>, ReadError> {
     let view = net.during(group.read()).await?;
     Ok(view.get(REGISTER, name.as_bytes()).unwrap().map(|bytes| String::from_utf8(bytes).unwrap()))
 }
@@ -36,7 +40,7 @@ fn others(all: &[u64], one: u64) -> Vec<u64> {
 
 #[tokio::test]
 async fn three_voters_elect_replicate_and_fail_over() {
-    let mut net = Net::new(3);
+    let mut net = TestCluster::new(3);
     let leader = net.leader().await;
     for count in 0..20 {
         set(&net, &leader, &format!("r{count}"), "first").await.unwrap();
@@ -66,9 +70,10 @@ async fn three_voters_elect_replicate_and_fail_over() {
 
 #[tokio::test]
 async fn followers_take_no_commands_and_say_who_leads() {
-    let net = Net::new(3);
+    let net = TestCluster::new(3);
     let leader = id(&net.leader().await);
     net.ticks(2).await;
+
     for follower in others(&[1, 2, 3], leader) {
         let group = net.group(follower);
         let refused = set(&net, &group, "a", "b").await;
@@ -95,19 +100,22 @@ async fn followers_take_no_commands_and_say_who_leads() {
 
 #[tokio::test]
 async fn an_isolated_leader_serves_no_read_and_acknowledges_nothing() {
-    let net = Net::new(3);
+    let net = TestCluster::new(3);
     let old = net.leader().await;
     set(&net, &old, "a", "old").await.unwrap();
     let rest = others(&[1, 2, 3], id(&old));
+
     net.isolate(id(&old));
     // It still thinks that it leads, but gets no answers.
     assert!(old.status().is_leader);
     let (read, written) = tokio::join!(get(&net, &old, "a"), set(&net, &old, "a", "lost"));
     assert!(matches!(read, Err(ReadError::NotLeader { .. } | ReadError::TimedOut)), "{read:?}");
     assert!(matches!(written, Err(ProposeError::Unknown)), "{written:?}");
+
     let new = net.leader_among(&rest).await;
     set(&net, &new, "a", "new").await.unwrap();
     assert!(get(&net, &old, "a").await.is_err());
+
     net.heal();
     net.agree(&[1, 2, 3]).await;
     assert_eq!(get(&net, &net.leader().await, "a").await.unwrap().as_deref(), Some("new"));
@@ -115,12 +123,13 @@ async fn an_isolated_leader_serves_no_read_and_acknowledges_nothing() {
 
 #[tokio::test]
 async fn an_overwritten_command_is_refused_for_certain() {
-    let net = Net::new(3);
+    let net = TestCluster::new(3);
     let old = net.leader().await;
     let rest = others(&[1, 2, 3], id(&old));
     for other in &rest {
         net.cut(id(&old), *other);
     }
+
     let lost = old.propose(Bytes::from_static(b"set a lost"));
     tokio::pin!(lost);
     // The entry is in the old leader's log and nowhere else.
@@ -130,6 +139,7 @@ async fn an_overwritten_command_is_refused_for_certain() {
         outcome = &mut lost => panic!("{outcome:?}"),
         () = net.until("the append", || (old.status().log_last_index > last).then_some(())) => {}
     }
+
     let new = net.leader_among(&rest).await;
     net.heal();
     let outcome = net.during(lost).await;
@@ -137,20 +147,21 @@ async fn an_overwritten_command_is_refused_for_certain() {
         matches!(outcome, Err(ProposeError::NotLeader { .. } | ProposeError::Unknown)),
         "{outcome:?}"
     );
+
     net.agree(&[1, 2, 3]).await;
     assert_eq!(get(&net, &new, "a").await.unwrap(), None);
 }
 
 #[tokio::test]
 async fn repeated_reordered_and_stale_messages_do_no_harm() {
-    let net = Net::new(3);
-    net.garble();
+    let net = TestCluster::new(3);
+    net.duplicate_and_reorder();
     let leader = net.leader().await;
     for count in 0..30 {
         set(&net, &leader, &format!("r{count}"), "x").await.unwrap();
     }
     let term = leader.status().term;
-    net.repeat_the_past();
+    net.replay_history();
     net.ticks(5).await;
     assert_eq!(leader.status().term, term);
     net.agree(&[1, 2, 3]).await;
@@ -158,7 +169,7 @@ async fn repeated_reordered_and_stale_messages_do_no_harm() {
 
 #[tokio::test]
 async fn a_returning_replica_does_not_disturb() {
-    let net = Net::new(3);
+    let net = TestCluster::new(3);
     let leader = net.leader().await;
     let away = others(&[1, 2, 3], id(&leader))[0];
     let term = leader.status().term;
@@ -172,29 +183,31 @@ async fn a_returning_replica_does_not_disturb() {
 
 #[tokio::test]
 async fn one_way_cuts_leave_one_leader_that_works() {
-    let net = Net::new(3);
-    let deaf = net.leader().await;
-    let rest = others(&[1, 2, 3], id(&deaf));
+    let net = TestCluster::new(3);
+    let partitioned = net.leader().await;
+    let rest = others(&[1, 2, 3], id(&partitioned));
     for other in &rest {
-        net.cut(*other, id(&deaf));
+        net.cut(*other, id(&partitioned));
     }
+
     // It is heard but gets no answers. Another one leads before its check of the quorum (at least
     // ten ticks) is over.
     net.ticks(10).await;
     let leads = |raft_id: &&u64| net.group(**raft_id).status().is_leader;
     let leader = net.group(*rest.iter().find(leads).expect("one of the others leads by now"));
     set(&net, &leader, "a", "b").await.unwrap();
+
     // It must also give up, or it would promise what it cannot keep.
-    net.until("it to give up", || (!deaf.status().is_leader).then_some(())).await;
+    net.until("it to give up", || (!partitioned.status().is_leader).then_some(())).await;
     net.heal();
     net.agree(&[1, 2, 3]).await;
 }
 
 #[tokio::test]
 async fn packets_for_others_are_refused() {
-    let net = Net::new(3);
+    let net = TestCluster::new(3);
     net.leader().await;
-    let (_, to, packet) = net.past().pop().unwrap();
+    let (_, to, packet) = net.history().pop().unwrap();
     let wrong = if to == 1 { 2 } else { 1 };
     assert!(net.group(to).receive(packet.clone()).await.is_ok());
     assert!(net.group(wrong).receive(packet.clone()).await.is_err());
@@ -204,7 +217,7 @@ async fn packets_for_others_are_refused() {
 
 #[tokio::test]
 async fn members_join_are_promoted_and_leave() {
-    let mut net = Net::new(1);
+    let mut net = TestCluster::new(1);
     let leader = net.leader().await;
     set(&net, &leader, "a", "alone").await.unwrap();
     for raft_id in [2, 3] {
@@ -261,9 +274,10 @@ async fn members_join_are_promoted_and_leave() {
 
 #[tokio::test]
 async fn a_leader_that_is_removed_under_load_goes_at_once() {
-    let net = Net::new(3);
+    let net = TestCluster::new(3);
     let leader = net.leader().await;
     let gone = id(&leader);
+
     // Entries behind the change are committed after the leader has ceased to be a member.
     let change = MembershipChange::Remove { raft_id: gone, force: false };
     let writes = (0..64).map(|number| leader.propose(Bytes::from(format!("set busy {number}"))));
@@ -272,6 +286,7 @@ async fn a_leader_that_is_removed_under_load_goes_at_once() {
     };
     let (removed, _) = net.during(both).await;
     removed.unwrap();
+
     let next = net.leader_among(&others(&[1, 2, 3], gone)).await;
     set(&net, &next, "busy", "without it").await.unwrap();
     net.until("it to notice", || net.group(gone).is_removed().then_some(())).await;
@@ -280,12 +295,13 @@ async fn a_leader_that_is_removed_under_load_goes_at_once() {
 
 #[tokio::test]
 async fn leadership_is_handed_over_on_request_and_at_shutdown() {
-    let net = Net::new(3);
+    let net = TestCluster::new(3);
     let leader = net.leader().await;
     let to = others(&[1, 2, 3], id(&leader))[1];
     net.during(leader.transfer_leadership(to)).await.unwrap();
     let next = net.leader().await;
     assert_eq!(id(&next), to);
+
     let term = next.status().term;
     drop((leader, next));
     net.stop(to).await;
@@ -297,9 +313,10 @@ async fn leadership_is_handed_over_on_request_and_at_shutdown() {
 
 #[tokio::test]
 async fn five_voters_bear_two_losses() {
-    let net = Net::new(5);
+    let net = TestCluster::new(5);
     let leader = net.leader().await;
     set(&net, &leader, "a", "b").await.unwrap();
+
     let lost = [id(&leader), others(&[1, 2, 3, 4, 5], id(&leader))[0]];
     lost.iter().for_each(|lost| net.isolate(*lost));
     let rest: Vec<u64> = (1..=5).filter(|id| !lost.contains(id)).collect();
@@ -319,7 +336,7 @@ fn address_of(observer: &Group<Registers>, raft_id: u64) -> String {
 #[tokio::test]
 async fn a_copied_replica_never_counts_beside_the_one_it_was_copied_from() {
     const COPY: u64 = 101;
-    let mut net = Net::new(3);
+    let mut net = TestCluster::new(3);
     let leader = net.leader().await;
     set(&net, &leader, "a", "before the copy").await.unwrap();
     net.agree(&[1, 2, 3]).await;
@@ -343,7 +360,7 @@ async fn a_copied_replica_never_counts_beside_the_one_it_was_copied_from() {
     for observer in [id(&leader), third] {
         assert_eq!(address_of(&net.group(observer), copied), home.as_str());
         let (_, _, packet) = net
-            .past()
+            .history()
             .into_iter()
             .rev()
             .find(|(from, to, _)| (*from, *to) == (COPY, observer))
@@ -367,7 +384,7 @@ async fn a_copied_replica_never_counts_beside_the_one_it_was_copied_from() {
 #[tokio::test]
 async fn a_replica_and_its_copy_that_start_at_once_have_one_vote() {
     const COPY: u64 = 101;
-    let mut net = Net::new(3);
+    let mut net = TestCluster::new(3);
     let leader = net.leader().await;
     set(&net, &leader, "a", "b").await.unwrap();
     net.agree(&[1, 2, 3]).await;
@@ -375,11 +392,13 @@ async fn a_replica_and_its_copy_that_start_at_once_have_one_vote() {
     for raft_id in [1, 2, 3] {
         net.stop(raft_id).await;
     }
+
     let dir = net.copy(1);
     let copy = net.start_elsewhere(COPY, 1, dir);
     for raft_id in [1, 2, 3] {
         net.start(raft_id);
     }
+
     // Each of them gets the others' packets. Those that accept the first process do not accept its
     // copy.
     let leader = net.leader_among(&[1, 2, 3]).await;
@@ -394,7 +413,7 @@ async fn a_replica_and_its_copy_that_start_at_once_have_one_vote() {
 
 #[tokio::test]
 async fn a_replica_that_restarts_is_heard_at_once_and_one_that_moves_after_a_second() {
-    let mut net = Net::new(3);
+    let mut net = TestCluster::new(3);
     let leader = net.leader().await;
     let moved = others(&[1, 2, 3], id(&leader))[0];
     net.stop(moved).await;
@@ -420,10 +439,11 @@ async fn a_replica_that_restarts_is_heard_at_once_and_one_that_moves_after_a_sec
 
 #[tokio::test]
 async fn the_vote_of_a_replica_that_has_restarted_under_a_leader_counts_at_once() {
-    let mut net = Net::new(3);
+    let mut net = TestCluster::new(3);
     let leader = net.leader().await;
     let followers = others(&[1, 2, 3], id(&leader));
     let (third, again) = (followers[0], followers[1]);
+
     // The leader sends to it at once, but followers send nothing to one another.
     net.kill(again);
     net.ticks(4).await;
@@ -431,6 +451,7 @@ async fn the_vote_of_a_replica_that_has_restarted_under_a_leader_counts_at_once(
     for follower in followers {
         net.cut(follower, id(&leader));
     }
+
     // A leader without answers asks the last one to lead, before any replica calls an election by
     // itself.
     net.ticks(10).await;
@@ -440,11 +461,12 @@ async fn the_vote_of_a_replica_that_has_restarted_under_a_leader_counts_at_once(
 
 #[tokio::test]
 async fn a_learner_that_is_away_does_not_become_a_voter() {
-    let mut net = Net::new(1);
+    let mut net = TestCluster::new(1);
     let leader = net.leader().await;
     net.start(2);
     net.during(leader.change_membership(MembershipChange::AddLearner(member(2)))).await.unwrap();
     net.agree(&[1, 2]).await;
+
     net.isolate(2);
     net.ticks(10).await;
     let promoted =
@@ -453,6 +475,7 @@ async fn a_learner_that_is_away_does_not_become_a_voter() {
         matches!(&promoted, Err(ChangeError::Refused(why)) if why.contains("does not answer")),
         "{promoted:?}"
     );
+
     // The group still works, and takes changes.
     set(&net, &leader, "a", "b").await.unwrap();
     net.during(leader.change_membership(MembershipChange::Remove { raft_id: 2, force: false }))
@@ -460,11 +483,11 @@ async fn a_learner_that_is_away_does_not_become_a_voter() {
         .unwrap();
 }
 
-fn often(config: &mut GroupConfig) {
+fn compare_hashes_often(config: &mut GroupConfig) {
     config.state_hash_entries = 20;
 }
 
-async fn set_many(net: &Net, ids: &[u64]) {
+async fn set_many(net: &TestCluster, ids: &[u64]) {
     for number in 0..60 {
         let leader = net.leader_among(ids).await;
         // Leadership may move when one of them ends.
@@ -475,7 +498,7 @@ async fn set_many(net: &Net, ids: &[u64]) {
 #[tokio::test]
 async fn a_replica_that_differs_from_most_ends_for_good() {
     const WRONG: u64 = 3;
-    let mut net = Net::with(3, often);
+    let mut net = TestCluster::with(3, compare_hashes_often);
     let leader = net.leader().await;
     set(&net, &leader, "a", "b").await.unwrap();
     drop(leader);
@@ -491,7 +514,7 @@ async fn a_replica_that_differs_from_most_ends_for_good() {
     // The next start would serve the same wrong rows.
     let Err(refused) = net.open_again(WRONG) else { panic!("it came back") };
     let text = refused.to_string();
-    assert!(matches!(refused, OpenError::Unsound { raft_id: WRONG, .. }), "{text}");
+    assert!(matches!(refused, OpenError::Quarantined { raft_id: WRONG, .. }), "{text}");
     assert!(text.contains("remove-peer") && text.contains("differ from those of most"), "{text}");
 
     let leader = net.leader_among(&[1, 2]).await;
@@ -503,7 +526,7 @@ async fn a_replica_that_differs_from_most_ends_for_good() {
 
 #[tokio::test]
 async fn a_difference_that_no_majority_settles_is_told_by_both() {
-    let mut net = Net::with(3, often);
+    let mut net = TestCluster::with(3, compare_hashes_often);
     net.leader().await;
     net.stop(2).await;
     net.start_wrong(2);

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
-use common::{COUNTER, REGISTER, Registers, ask, open, read};
+use common::{COUNTER, REGISTER, Registers, open, propose, read};
 use consensus::{MemoryStore, Rows, StateMachine};
 
 /// Tells the child where to work. Without it the child test does nothing.
@@ -47,13 +47,14 @@ fn child() {
         let acked =
             std::fs::OpenOptions::new().create(true).append(true).open(dir.join("acked")).unwrap();
         let acked = Arc::new(Mutex::new(acked));
+
         let mut tasks = Vec::new();
         for proposer in 0..PROPOSERS {
             let (group, acked) = (group.clone(), Arc::clone(&acked));
             tasks.push(tokio::spawn(async move {
                 let from = value(read(&group, &format!("r{proposer}")).await);
                 for value in from + 1..from + ROUNDS {
-                    ask(&group, &format!("set r{proposer} {value} {}", "x".repeat(120))).await;
+                    propose(&group, &format!("set r{proposer} {value} {}", "x".repeat(120))).await;
                     acked
                         .lock()
                         .unwrap()
@@ -62,6 +63,7 @@ fn child() {
                 }
             }));
         }
+
         for task in tasks {
             task.await.unwrap();
         }
@@ -134,6 +136,7 @@ fn nothing_acknowledged_is_lost_at_any_step() {
             runtime.block_on(check(dir.path(), step));
         }
     }
+
     let acknowledged = acknowledged(dir.path());
     assert_eq!(acknowledged.len(), PROPOSERS);
 }

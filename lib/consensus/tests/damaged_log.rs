@@ -25,7 +25,7 @@ fn end(dir: &Path) -> usize {
 }
 
 /// Returns places in the segment's header, and all over its records.
-fn places(dir: &Path) -> Vec<usize> {
+fn offsets(dir: &Path) -> Vec<usize> {
     (0..112).step_by(9).chain((4096..end(dir)).step_by(157)).collect()
 }
 
@@ -40,11 +40,11 @@ async fn settle(dir: &Path) {
     }
 }
 
-fn damaged_copy(from: &Path, place: usize) -> tempfile::TempDir {
+fn damaged_copy(from: &Path, offset: usize) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     copy_dir(from, dir.path());
     let mut bytes = std::fs::read(segment(dir.path())).unwrap();
-    bytes[place] ^= 0x40;
+    bytes[offset] ^= 0x40;
     std::fs::write(segment(dir.path()), bytes).unwrap();
     dir
 }
@@ -62,7 +62,7 @@ async fn filled(dir: &Path) -> Group<Registers> {
     let group = Group::open(lazy(dir), Registers::new()).unwrap();
     group.wait_leader().await.unwrap();
     for number in 0..REGISTERS {
-        common::ask(&group, &format!("set r{number} {number}")).await;
+        common::propose(&group, &format!("set r{number} {number}")).await;
     }
     group
 }
@@ -91,11 +91,11 @@ async fn count(group: &Group<Registers>) -> u64 {
 async fn what_the_state_holds_needs_no_log() {
     let dir = tempfile::tempdir().unwrap();
     filled(dir.path()).await.shutdown().await;
-    for place in places(dir.path()) {
-        let copy = damaged_copy(dir.path(), place);
+    for offset in offsets(dir.path()) {
+        let copy = damaged_copy(dir.path(), offset);
         let group = Group::open(lazy(copy.path()), Registers::new());
-        let group = group.unwrap_or_else(|error| panic!("byte {place}: {error}"));
-        assert_eq!(count(&group).await, REGISTERS, "byte {place}");
+        let group = group.unwrap_or_else(|error| panic!("byte {offset}: {error}"));
+        assert_eq!(count(&group).await, REGISTERS, "byte {offset}");
         group.shutdown().await;
     }
 }
@@ -109,25 +109,28 @@ async fn what_only_the_log_holds_is_salvaged_up_to_the_damage() {
     // This is what SIGKILL leaves. Nothing was checkpointed, so the state file does not change.
     copy_dir(dir.path(), killed.path());
     group.shutdown().await;
+
     let mut refused = 0;
-    for place in places(killed.path()) {
-        let copy = damaged_copy(killed.path(), place);
+    for offset in offsets(killed.path()) {
+        let copy = damaged_copy(killed.path(), offset);
         let mut expected = REGISTERS;
         let group = match Group::open(lazy(copy.path()), Registers::new()) {
             Ok(group) => group,
             Err(error) => {
-                assert!(matches!(error, OpenError::Cut { .. }), "byte {place}: {error}");
+                assert!(matches!(error, OpenError::NeedsSalvage { .. }), "byte {offset}: {error}");
                 assert!(error.to_string().contains("ferrozone cluster salvage"), "{error}");
                 refused += 1;
+
                 let stopped = Stopped::open::<Registers>(&lazy(copy.path())).unwrap();
                 assert!(stopped.damage().is_some());
                 expected = stopped.kept().count() as u64;
                 let lost = stopped.lost();
-                assert!(expected + lost.count.unwrap() >= REGISTERS, "byte {place}: {lost:?}");
+                assert!(expected + lost.count.unwrap() >= REGISTERS, "byte {offset}: {lost:?}");
                 assert!(
                     expected + lost.readable.len() as u64 + 1 >= REGISTERS,
-                    "byte {place}: {lost:?}"
+                    "byte {offset}: {lost:?}"
                 );
+
                 let aside = stopped.salvage(b"set after loss".to_vec()).unwrap();
                 assert!(
                     aside.iter().all(|name| copy.path().join(name).exists()) && !aside.is_empty()
@@ -135,7 +138,8 @@ async fn what_only_the_log_holds_is_salvaged_up_to_the_damage() {
                 Group::open(lazy(copy.path()), Registers::new()).unwrap()
             }
         };
-        assert_eq!(count(&group).await, expected, "byte {place}");
+
+        assert_eq!(count(&group).await, expected, "byte {offset}");
         if expected < REGISTERS {
             assert_eq!(read(&group, "after").await.as_deref(), Some("loss"));
         }

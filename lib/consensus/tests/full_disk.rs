@@ -34,6 +34,7 @@ fn a_full_disk_refuses_reads_deletes_and_recovers() {
         eprintln!("no mount namespace on this machine: not tried on a full disk");
         return;
     }
+
     let script = "mount -t tmpfs -o size=24m tmpfs \"$1\" && exec \"$0\" --exact \
                   on_the_small_disk --nocapture";
     let output = Command::new("unshare")
@@ -74,10 +75,12 @@ async fn on_the_small_disk() {
     };
     let group = Group::open(config.clone(), Registers::new()).unwrap();
     group.wait_leader().await.unwrap();
+
     let long = "x".repeat(1000);
     for count in 0..1000 {
         group.propose(command(format!("set r{count} {long}"))).await.unwrap();
     }
+
     // Another program takes all that is left.
     let mut ballast = std::fs::File::create(disk.join("ballast")).unwrap();
     while ballast.write(&[1; 65536]).is_ok() {}
@@ -87,6 +90,7 @@ async fn on_the_small_disk() {
     for count in 0..900 {
         group.propose_freeing(command(format!("del r{count}"))).await.unwrap();
     }
+
     // These commands pass although they write, until the reserve is used up: then a clear refusal
     // and no crash.
     let mut written = 0;
@@ -99,10 +103,12 @@ async fn on_the_small_disk() {
         assert!(written < 20_000, "a full disk has no room for this");
     }
     assert!(read(&group, "r950").await.is_some() && read(&group, "refused").await.is_none());
+
     group.shutdown().await;
     let group = Group::open(config, Registers::new()).unwrap();
     group.wait_leader().await.unwrap();
     assert!(read(&group, "r950").await.is_some() && read(&group, "r1").await.is_none());
+
     drop(ballast);
     std::fs::remove_file(disk.join("ballast")).unwrap();
     until_full(&group, false).await;

@@ -10,31 +10,31 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use common::Registers;
-use common::net::Net;
+use common::net::TestCluster;
 use consensus::{Group, GroupConfig, ProposeError};
 use futures_util::future::join_all;
 use platform::disk::DiskIo as _;
 use platform::simulated::SimulatedDisk;
 
 /// Bytes of a disk that has ample room for segments, state and reserve.
-const ROOMY: u64 = 256 << 20;
+const DISK_BYTES: u64 = 256 << 20;
 
 /// Longer than any machine needs for what a test waits for.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Voters {
-    net: Net,
+    net: TestCluster,
     disks: BTreeMap<u64, SimulatedDisk>,
 }
 
 impl Voters {
     fn new() -> Voters {
         let disks: BTreeMap<_, _> =
-            (1..=3).map(|raft_id| (raft_id, SimulatedDisk::new(ROOMY))).collect();
+            (1..=3).map(|raft_id| (raft_id, SimulatedDisk::new(DISK_BYTES))).collect();
         let adjust = |config: &mut GroupConfig| {
             config.disk_free_min_bytes = 1 << 20;
         };
-        Voters { net: Net::on_disks(3, disks.clone(), adjust), disks }
+        Voters { net: TestCluster::on_disks(3, disks.clone(), adjust), disks }
     }
 
     /// Takes all of the disk that is free, as another program would.
@@ -45,7 +45,7 @@ impl Voters {
     }
 
     fn empty(&self, raft_id: u64) {
-        self.disks[&raft_id].set_capacity(ROOMY);
+        self.disks[&raft_id].set_capacity(DISK_BYTES);
     }
 
     async fn set(&self, group: &Group<Registers>, count: usize) -> Result<String, ProposeError> {
@@ -56,7 +56,7 @@ impl Voters {
     /// Lets time pass until `wanted` is true. The log tries for room now and then by the machine's
     /// clock.
     async fn until(&self, mut wanted: impl FnMut() -> bool) {
-        within_patience(async {
+        with_timeout(async {
             while !wanted() {
                 self.net.tick().await;
             }
@@ -74,8 +74,8 @@ impl Voters {
     }
 }
 
-async fn within_patience<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, what).await.expect("it happens within patience")
+async fn with_timeout<T>(what: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, what).await.expect("it happens in time")
 }
 
 fn id(group: &Group<Registers>) -> u64 {
@@ -88,8 +88,9 @@ async fn a_leader_without_room_hands_over_to_one_that_has_some() {
     let full = id(&voters.net.leader().await);
     voters.net.ticks(20).await;
     voters.fill(full);
+
     let before = voters.net.group(full);
-    within_patience(async {
+    with_timeout(async {
         while before.status().is_leader {
             let outcome = voters.set(&before, 0).await;
             assert!(
@@ -107,11 +108,13 @@ async fn a_leader_without_room_hands_over_to_one_that_has_some() {
             voters.net.groups().iter().any(|group| group.status().is_leader && id(group) != full)
         })
         .await;
+
     let leader = voters.net.leader().await;
     for count in 0..100 {
         voters.set(&leader, count).await.unwrap();
     }
     assert_ne!(id(&leader), full);
+
     voters.empty(full);
     voters.agree().await;
 }
@@ -124,10 +127,12 @@ async fn without_a_quorum_with_room_commands_are_refused_until_there_is_one() {
         voters.fill(raft_id);
     }
     voters.net.ticks(5).await;
+
     let refused = voters.set(&leader, 0).await;
     assert!(matches!(refused, Err(ProposeError::Full)), "{refused:?}");
     let freeing = voters.net.during(leader.propose_freeing(Bytes::from_static(b"del r0"))).await;
     assert!(freeing.is_ok(), "{freeing:?}");
+
     let one = (1..=3).find(|raft_id| *raft_id != id(&leader)).unwrap();
     voters.empty(one);
     voters.net.ticks(5).await;
@@ -142,6 +147,7 @@ async fn commands_under_way_when_a_reserve_ends_are_taken() {
     let (full, down) = (followers.next().unwrap(), followers.next().unwrap());
     voters.net.stop(down).await;
     voters.fill(full);
+
     // Eight at a time until the full disk is noticed. No proposer waits forever.
     let mut count = 0;
     loop {
@@ -160,6 +166,7 @@ async fn commands_under_way_when_a_reserve_ends_are_taken() {
         count += 8;
         assert!(count < 40_000, "a full disk has no room for this");
     }
+
     let view = voters.net.during(leader.read()).await;
     assert!(view.is_ok(), "{:?}", view.err());
     voters.empty(full);
@@ -176,6 +183,7 @@ async fn full_voters_elect_and_start_again() {
     for raft_id in 1..=3 {
         voters.fill(raft_id);
     }
+
     // Every change of leader and every start writes to the log.
     for round in 0..12 {
         let raft_id = round % 3 + 1;
@@ -183,6 +191,7 @@ async fn full_voters_elect_and_start_again() {
         voters.net.start(raft_id);
         voters.net.leader().await;
     }
+
     for raft_id in 1..=3 {
         voters.empty(raft_id);
     }
@@ -233,10 +242,10 @@ mod slow {
 
         // Reads go on even if it is made to lead, because a term begins on disks that take no
         // command.
-        let roomy = (1..=3).find(|raft_id| ![full, follower].contains(raft_id)).unwrap();
-        voters.net.during(leader.transfer_leadership(roomy)).await.unwrap();
+        let with_space = (1..=3).find(|raft_id| ![full, follower].contains(raft_id)).unwrap();
+        voters.net.during(leader.transfer_leadership(with_space)).await.unwrap();
         let leader = voters.net.leader().await;
-        assert_eq!(id(&leader), roomy);
+        assert_eq!(id(&leader), with_space);
         let view = voters.net.during(leader.read()).await;
         assert!(view.is_ok(), "{:?}", view.err());
         let refused = voters.set(&leader, 0).await;
@@ -247,7 +256,7 @@ mod slow {
         }
         voters.agree().await;
         // Whichever has room first may be asked to lead.
-        within_patience(async {
+        with_timeout(async {
             while let Err(error) = voters.set(&voters.net.leader().await, 0).await {
                 assert!(
                     matches!(error, ProposeError::Yielding | ProposeError::NotLeader { .. }),
@@ -265,12 +274,14 @@ mod slow {
         let full = (1..=3).find(|raft_id| *raft_id != id(&leader)).unwrap();
         voters.set(&leader, 0).await.unwrap();
         voters.agree().await;
+
         voters.fill(full);
         // More rows than the reserve has room for.
         let term = leader.status().term;
         for count in 0..600 {
             voters.set(&leader, count).await.unwrap();
         }
+
         let behind = voters.net.group(full).status();
         assert!(
             behind.log_last_index < leader.status().commit_index,
@@ -279,6 +290,7 @@ mod slow {
         assert_eq!(leader.status().term, term, "it hears the leader and calls no election");
         voters.net.ticks(60).await;
         assert_eq!((leader.status().term, leader.status().is_leader), (term, true));
+
         voters.empty(full);
         voters.agree().await;
         voters.set(&leader, 0).await.unwrap();

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use bytes::Bytes;
-use common::{COUNTER, REGISTER, Registers, ask, config, copy_dir, open, read};
+use common::{COUNTER, REGISTER, Registers, config, copy_dir, open, propose, read};
 use consensus::{Group, OpenError, Priority, ProposeError, ReadError, Rows};
 use redb::ReadableTable;
 
@@ -37,12 +37,14 @@ async fn an_acknowledged_command_is_read_at_once() {
     let dir = tempfile::tempdir().unwrap();
     let group = open(dir.path()).await;
     for round in 0..50 {
-        ask(&group, &format!("set apple {round}")).await;
+        propose(&group, &format!("set apple {round}")).await;
         assert_eq!(read(&group, "apple").await, Some(round.to_string()));
     }
-    assert_eq!(ask(&group, "get apple").await, "49");
-    assert_eq!(ask(&group, "del apple").await, "true");
+
+    assert_eq!(propose(&group, "get apple").await, "49");
+    assert_eq!(propose(&group, "del apple").await, "true");
     assert_eq!(read(&group, "apple").await, None);
+
     let status = group.status();
     assert!(status.is_leader && status.leader == 1 && status.term == 1, "{status:?}");
     assert_eq!((status.commit_index, status.applied_index, status.log_last_index), (53, 53, 53));
@@ -55,13 +57,17 @@ async fn many_proposers_share_the_log_and_everything_survives_restarts() {
     for round in 0..4 {
         let group = open(dir.path()).await;
         assert_eq!(group.status().term, 2 * round + 1, "each start is a term");
+
         let tasks: Vec<_> = (0..32)
             .map(|task| {
                 let group = group.clone();
                 tokio::spawn(async move {
                     for count in 0..40 {
-                        ask(&group, &format!("set r{task}-{count} {round} {}", "x".repeat(100)))
-                            .await;
+                        propose(
+                            &group,
+                            &format!("set r{task}-{count} {round} {}", "x".repeat(100)),
+                        )
+                        .await;
                     }
                 })
             })
@@ -69,10 +75,12 @@ async fn many_proposers_share_the_log_and_everything_survives_restarts() {
         for task in tasks {
             task.await.unwrap();
         }
+
         let state_hash = group.status().state_hash;
         group.shutdown().await;
         let reopened = open(dir.path()).await;
         assert_eq!(reopened.status().state_hash, state_hash);
+
         let view = reopened.read().await.unwrap();
         let mut count = 0;
         let mut visit = |_: &[u8], value: &[u8]| {
@@ -98,6 +106,7 @@ async fn a_directory_opens_once_and_for_its_own_cluster() {
         Err(OpenError::Locked { .. })
     ));
     group.shutdown().await;
+
     let mut other = config(dir.path());
     other.cluster_id = uuid::Uuid::from_u128(78);
     let Err(error) = Group::open(other, Registers::new()) else {
@@ -107,6 +116,7 @@ async fn a_directory_opens_once_and_for_its_own_cluster() {
         matches!(error, OpenError::Foreign { .. }) && error.to_string().contains("wrong or copied"),
         "{error}"
     );
+
     let disk = consensus::directory(dir.path()).unwrap();
     assert_eq!(consensus::cluster_of(&*disk), Some(config(dir.path()).cluster_id));
     open(dir.path()).await.shutdown().await;
@@ -125,7 +135,7 @@ async fn a_sole_voter_agrees_with_its_peers_clocks_as_soon_as_it_leads() {
 async fn dropping_the_last_handle_stops_the_group() {
     let dir = tempfile::tempdir().unwrap();
     let group = open(dir.path()).await;
-    ask(&group, "set apple red").await;
+    propose(&group, "set apple red").await;
     drop(group);
     let group = loop {
         match Group::open(config(dir.path()), Registers::new()) {
@@ -159,11 +169,13 @@ async fn limits_are_kept() {
     small.command_bytes_max = 100;
     let group = Group::open(small, Registers::new()).unwrap();
     group.wait_leader().await.unwrap();
+
     let long = format!("set a {}", "x".repeat(100));
     assert!(matches!(
         group.propose(command(&long)).await,
         Err(ProposeError::TooLarge { size: 106, size_max: 100 })
     ));
+
     // Twenty commands at once for four places: some pass, some are refused for now, none is lost.
     let asked: Vec<_> = (0..20)
         .map(|n| {
@@ -181,7 +193,8 @@ async fn limits_are_kept() {
         }
     }
     assert!(passed >= 4);
-    ask(&group, "set after works").await;
+
+    propose(&group, "set after works").await;
     group.shutdown().await;
 }
 
@@ -196,9 +209,10 @@ async fn a_full_disk_refuses_all_but_what_frees_space() {
     group.propose_freeing(command("set b c")).await.unwrap();
     group.propose_with(command("del b"), Priority::Freeing).await.unwrap();
     assert_eq!(read(&group, "a").await, None);
+
     group.shutdown().await;
     let group = open(dir.path()).await;
-    ask(&group, "set a b").await;
+    propose(&group, "set a b").await;
     group.shutdown().await;
 }
 
@@ -207,7 +221,7 @@ async fn a_corrupt_row_fails_its_commands_and_no_others() {
     let dir = tempfile::tempdir().unwrap();
     let group = open(dir.path()).await;
     for name in ["apple", "banana", "cherry"] {
-        ask(&group, &format!("set {name} ripe")).await;
+        propose(&group, &format!("set {name} ripe")).await;
     }
     group.shutdown().await;
     rot(dir.path(), "register", b"banana");
@@ -228,7 +242,7 @@ async fn a_corrupt_row_fails_its_commands_and_no_others() {
         "a failed command leaves nothing behind"
     );
     assert_eq!(read(&group, "apple").await, Some("ripe".to_owned()));
-    ask(&group, "set cherry eaten").await;
+    propose(&group, "set cherry eaten").await;
     group.shutdown().await;
     let group = open(dir.path()).await;
     assert_eq!(read(&group, "cherry").await, Some("eaten".to_owned()));
@@ -239,17 +253,18 @@ async fn a_corrupt_row_fails_its_commands_and_no_others() {
 async fn a_corrupt_counter_fails_only_the_commands_that_count_in_it() {
     let dir = tempfile::tempdir().unwrap();
     let group = open(dir.path()).await;
-    ask(&group, "set apple ripe").await;
-    ask(&group, "set banana ripe").await;
+    propose(&group, "set apple ripe").await;
+    propose(&group, "set banana ripe").await;
     group.shutdown().await;
     rot(dir.path(), "counter", b"b");
+
     let group = open(dir.path()).await;
     let before = group.status().applied_index;
     assert!(matches!(
         group.propose(command("set bean green")).await,
         Err(ProposeError::Corrupt { .. })
     ));
-    ask(&group, "set almond brown").await;
+    propose(&group, "set almond brown").await;
     assert_eq!(read(&group, "bean").await, None);
     assert_eq!(read(&group, "almond").await, Some("brown".to_owned()));
     assert_eq!(group.status().applied_index, before + 2);
@@ -261,9 +276,10 @@ async fn damage_is_refused_at_start_with_advice() {
     let dir = tempfile::tempdir().unwrap();
     let group = open(dir.path()).await;
     for count in 0..300 {
-        ask(&group, &format!("set r{count} {}", "x".repeat(200))).await;
+        propose(&group, &format!("set r{count} {}", "x".repeat(200))).await;
     }
     group.shutdown().await;
+
     let refused = |what: &str, damage: &dyn Fn(&Path)| {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
@@ -275,6 +291,7 @@ async fn damage_is_refused_at_start_with_advice() {
         let advice = if what.contains("log") { "ferrozone cluster salvage" } else { "backup" };
         assert!(text.contains(advice), "{what}: {text}");
     };
+
     refused("a missing state", &|root| std::fs::remove_file(root.join("state.redb")).unwrap());
     refused("a missing identity", &|root| std::fs::remove_file(root.join("identity")).unwrap());
     refused("a missing log", &|root| {
@@ -314,16 +331,18 @@ async fn an_older_state_catches_up_from_the_log_to_the_same_hash() {
     rare.checkpoint_interval = std::time::Duration::from_secs(3600);
     let group = Group::open(rare.clone(), Registers::new()).unwrap();
     group.wait_leader().await.unwrap();
-    ask(&group, "set before x").await;
+    propose(&group, "set before x").await;
+
     // This is what a power cut would leave: a state without these rows, and the log.
     let early = tempfile::tempdir().unwrap();
     std::fs::copy(dir.path().join("state.redb"), early.path().join("state.redb")).unwrap();
     for count in 0..500 {
-        ask(&group, &format!("set r{} {count}", count % 70)).await;
+        propose(&group, &format!("set r{} {count}", count % 70)).await;
     }
     let expected = group.status();
     assert_eq!(expected.checkpoint_index, 0);
     group.shutdown().await;
+
     std::fs::copy(early.path().join("state.redb"), dir.path().join("state.redb")).unwrap();
     let group = Group::open(rare, Registers::new()).unwrap();
     assert!(group.status().checkpoint_index < 3);
@@ -344,13 +363,15 @@ async fn a_replay_longer_than_every_queue_ends() {
     let group = Group::open(rare.clone(), Registers::new()).unwrap();
     group.wait_leader().await.unwrap();
     std::fs::copy(dir.path().join("state.redb"), empty.path().join("state.redb")).unwrap();
+
     // More bytes than raft hands out at once, and than all of apply's inbox holds.
     let long = "x".repeat(900 << 10);
     for count in 0..30 {
-        ask(&group, &format!("set r{} {count} {long}", count % 3)).await;
+        propose(&group, &format!("set r{} {count} {long}", count % 3)).await;
     }
     let expected = group.status();
     group.shutdown().await;
+
     std::fs::copy(empty.path().join("state.redb"), dir.path().join("state.redb")).unwrap();
     let group = Group::open(rare, Registers::new()).unwrap();
     group.wait_leader().await.unwrap();
@@ -363,7 +384,7 @@ async fn checkpoints_let_segments_be_recycled() {
     let dir = tempfile::tempdir().unwrap();
     let group = open(dir.path()).await;
     for count in 0..2000 {
-        ask(&group, &format!("set r{} {}", count % 10, "x".repeat(150))).await;
+        propose(&group, &format!("set r{} {}", count % 10, "x".repeat(150))).await;
     }
     let files = segments(dir.path()).len();
     assert!(files <= 4, "{files} files for 500 KiB of log");

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use common::net::{Net, SnapshotFault, member};
+use common::net::{SnapshotFault, TestCluster, member};
 use common::{REGISTER, Registers};
 use consensus::{
     Group, GroupConfig, GroupStatus, PeerEndpoint, PeerTransport, ProposeError, RestoreError, Rows,
@@ -20,13 +20,13 @@ use wire::group::{Member, MemberRole, MembershipChange};
 use wire::status::{Failure, Status};
 
 /// Makes the log forget its entries soon.
-fn forgetful(config: &mut GroupConfig) {
+fn short_log(config: &mut GroupConfig) {
     config.log_segment_bytes = 16 << 10;
     config.log_keep_entries = 20;
 }
 
 async fn set(
-    net: &Net,
+    net: &TestCluster,
     group: &Group<Registers>,
     name: &str,
     value: &str,
@@ -34,7 +34,7 @@ async fn set(
     net.during(group.propose(Bytes::from(format!("set {name} {value}")))).await
 }
 
-async fn get(net: &Net, group: &Group<Registers>, name: &str) -> Option<String> {
+async fn get(net: &TestCluster, group: &Group<Registers>, name: &str) -> Option<String> {
     let view = net.during(group.read()).await.unwrap();
     view.get(REGISTER, name.as_bytes()).unwrap().map(|bytes| String::from_utf8(bytes).unwrap())
 }
@@ -48,7 +48,7 @@ fn others(all: &[u64], one: u64) -> Vec<u64> {
 }
 
 /// Writes until the log no longer reaches back to `index`.
-async fn write_past(net: &Net, leader: &Group<Registers>, index: u64) {
+async fn write_past(net: &TestCluster, leader: &Group<Registers>, index: u64) {
     let value = "x".repeat(400);
     for count in 0..100 {
         for register in 0..10 {
@@ -62,8 +62,8 @@ async fn write_past(net: &Net, leader: &Group<Registers>, index: u64) {
 }
 
 /// Returns a group of three, one of which is behind the log.
-async fn behind() -> (Net, Group<Registers>, u64) {
-    let net = Net::with(3, forgetful);
+async fn behind() -> (TestCluster, Group<Registers>, u64) {
+    let net = TestCluster::with(3, short_log);
     let leader = net.leader().await;
     set(&net, &leader, "a", "before").await.unwrap();
     net.agree(&[1, 2, 3]).await;
@@ -117,9 +117,10 @@ async fn a_replica_that_dies_right_after_the_install_comes_back() {
 
 #[tokio::test]
 async fn a_new_replica_joins_by_a_snapshot() {
-    let mut net = Net::with(1, forgetful);
+    let mut net = TestCluster::with(1, short_log);
     let leader = net.leader().await;
     write_past(&net, &leader, 50).await;
+
     for raft_id in [2, 3] {
         net.start(raft_id);
         net.during(leader.change_membership(MembershipChange::AddLearner(member(raft_id))))
@@ -135,6 +136,7 @@ async fn a_new_replica_joins_by_a_snapshot() {
         );
         assert_eq!(info.members.len() as u64, raft_id);
     }
+
     // The first one was never in an entry that the others have read.
     net.isolate(1);
     let next = net.leader_among(&[2, 3]).await;
@@ -149,15 +151,18 @@ async fn a_leader_that_is_lost_meanwhile_is_replaced_as_sender() {
     net.hold_snapshots(true);
     net.heal();
     net.until("a snapshot", || (!net.snapshots().is_empty()).then_some(())).await;
+
     net.isolate(id(&leader));
     // The replica that is behind votes for the other one, although its rows are still on their way.
     let other = 6 - away - id(&leader);
     net.until("another leader", || (net.group(away).status().leader == other).then_some(())).await;
+
     net.hold_snapshots(false);
     let next = net.leader_among(&[away, other]).await;
     assert_eq!(id(&next), other);
     set(&net, &next, "a", "by the next leader").await.unwrap();
     net.agree(&others(&[1, 2, 3], id(&leader))).await;
+
     net.heal();
     net.agree(&[1, 2, 3]).await;
     assert!(net.snapshots().iter().any(|(from, to, _)| (*from, *to) == (id(&next), away)));
@@ -175,6 +180,7 @@ async fn what_does_not_arrive_whole_is_sent_again() {
         SnapshotFault::Head(40),
         SnapshotFault::Head(400),
     ]);
+
     net.heal();
     net.until("the last try", || {
         let tries = net.snapshots().len();
@@ -183,6 +189,7 @@ async fn what_does_not_arrive_whole_is_sent_again() {
         (tries == 7).then_some(())
     })
     .await;
+
     net.agree(&[1, 2, 3]).await;
     assert!(!net.dir(away).join("state.new").exists());
 }
@@ -193,11 +200,13 @@ async fn writes_go_on_while_a_snapshot_is_on_its_way() {
     net.hold_snapshots(true);
     net.heal();
     net.until("a snapshot", || (!net.snapshots().is_empty()).then_some(())).await;
+
     let index = leader.status().applied_index;
     for count in 0..120 {
         set(&net, &leader, &format!("m{}", count % 7), &"y".repeat(400)).await.unwrap();
     }
     assert!(leader.status().log_first_index <= index + 1, "it keeps what comes after the snapshot");
+
     net.hold_snapshots(false);
     net.agree(&[1, 2, 3]).await;
     assert_eq!(
@@ -214,6 +223,7 @@ async fn snapshots_for_others_are_refused() {
     net.heal();
     let (_, to, head) = net.until("a snapshot", || net.snapshots().pop()).await;
     assert_eq!(to, away);
+
     let nothing = || Box::pin(stream::iter([]));
     for raft_id in others(&[1, 2, 3], to) {
         let refused =
@@ -225,11 +235,13 @@ async fn snapshots_for_others_are_refused() {
             net.group(to).receive_snapshot(head.slice(..cut), nothing()).await.unwrap_err();
         assert_eq!(refused.status, Status::Invalid, "cut at {cut}: {refused}");
     }
+
     // Only one snapshot is received at a time.
     let busy = net.group(to).receive_snapshot(head.clone(), nothing()).await.unwrap_err();
     assert_eq!(busy.status, Status::Retry, "{busy}");
     net.hold_snapshots(false);
     net.agree(&[1, 2, 3]).await;
+
     // Once the replica has all of it, another copy is stale.
     let stale = net.group(to).receive_snapshot(head, nothing()).await.unwrap_err();
     assert!(stale.to_string().contains("stale"), "{stale}");
@@ -238,12 +250,13 @@ async fn snapshots_for_others_are_refused() {
 
 #[tokio::test]
 async fn a_lost_voter_is_replaced_by_a_new_one() {
-    let mut net = Net::with(3, forgetful);
+    let mut net = TestCluster::with(3, short_log);
     let leader = net.leader().await;
     net.agree(&[1, 2, 3]).await;
     let lost = others(&[1, 2, 3], id(&leader))[0];
     net.stop(lost).await;
     write_past(&net, &leader, 20).await;
+
     // Its machine is replaced: the old replica is removed, and a new one joins under an id that was
     // never used.
     let change = MembershipChange::Remove { raft_id: lost, force: false };
@@ -254,6 +267,7 @@ async fn a_lost_voter_is_replaced_by_a_new_one() {
     net.agree(&rest).await;
     net.during(leader.change_membership(MembershipChange::Promote { raft_id: 4 })).await.unwrap();
     net.agree(&rest).await;
+
     // Three voters again: one may fail.
     net.isolate(id(&leader));
     let next = net.leader_among(&others(&rest, id(&leader))).await;
@@ -276,7 +290,7 @@ fn backup_of(group: &Group<Registers>) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_backup_becomes_a_group_of_one_that_grows_again() {
-    let mut net = Net::with(3, forgetful);
+    let mut net = TestCluster::with(3, short_log);
     let leader = net.leader().await;
     for count in 0..40 {
         set(&net, &leader, &format!("r{count}"), "kept").await.unwrap();
@@ -300,7 +314,7 @@ async fn a_backup_becomes_a_group_of_one_that_grows_again() {
     let restored = net.leader_among(&[9]).await;
     assert_eq!(get(&net, &restored, "r0").await.as_deref(), Some("kept"));
     set(&net, &restored, "r0", "restored").await.unwrap();
-    let (_, _, packet) = net.past().pop().unwrap();
+    let (_, _, packet) = net.history().pop().unwrap();
     assert!(restored.receive(packet).await.is_err());
     net.start(10);
     net.during(restored.change_membership(MembershipChange::AddLearner(member(10)))).await.unwrap();
@@ -312,7 +326,7 @@ async fn a_backup_becomes_a_group_of_one_that_grows_again() {
 
 #[tokio::test]
 async fn a_damaged_backup_makes_nothing() {
-    let mut net = Net::with(1, forgetful);
+    let mut net = TestCluster::with(1, short_log);
     let leader = net.leader().await;
     for count in 0..40 {
         set(&net, &leader, &format!("r{count}"), "kept").await.unwrap();
@@ -322,6 +336,7 @@ async fn a_damaged_backup_makes_nothing() {
     let restore = |bytes: &[u8], config: &GroupConfig| {
         consensus::restore::<Registers>(config, &mut &*bytes).map(drop)
     };
+
     for at in (0..bytes.len()).step_by(23) {
         let mut damaged = bytes.clone();
         damaged[at] ^= 4;
@@ -335,9 +350,10 @@ async fn a_damaged_backup_makes_nothing() {
         restore(&longer, &config),
         Err(RestoreError::Snapshot(SnapshotError::Damaged(_)))
     ));
+
     let old_id = wire::group::Member { raft_id: 1, ..member(9) };
     let taken = GroupConfig { raft_id: 1, member: Some(old_id), ..config.clone() };
-    assert!(matches!(restore(&bytes, &taken), Err(RestoreError::Taken { raft_id: 1 })));
+    assert!(matches!(restore(&bytes, &taken), Err(RestoreError::IdReused { raft_id: 1 })));
     let foreign = GroupConfig { cluster_id: uuid::Uuid::from_u128(1), ..config.clone() };
     assert!(matches!(
         restore(&bytes, &foreign),
@@ -345,6 +361,7 @@ async fn a_damaged_backup_makes_nothing() {
     ));
     let other = GroupConfig { name: "other".to_owned(), ..config.clone() };
     assert!(matches!(restore(&bytes, &other), Err(RestoreError::Group { .. })));
+
     restore(&bytes, &config).unwrap();
 }
 
@@ -352,16 +369,18 @@ async fn a_damaged_backup_makes_nothing() {
 async fn a_group_of_one_process_is_restored_in_place() {
     let dir = tempfile::tempdir().unwrap();
     let group = common::open(dir.path()).await;
-    common::ask(&group, "set apple kept").await;
+    common::propose(&group, "set apple kept").await;
     let bytes = backup_of(&group);
-    common::ask(&group, "set apple lost").await;
+    common::propose(&group, "set apple lost").await;
     group.shutdown().await;
+
     let fresh = tempfile::tempdir().unwrap();
     consensus::restore::<Registers>(&common::config(fresh.path()), &mut &bytes[..]).unwrap();
     let group = common::open(fresh.path()).await;
     assert_eq!(common::read(&group, "apple").await.as_deref(), Some("kept"));
-    common::ask(&group, "set apple new").await;
+    common::propose(&group, "set apple new").await;
     group.shutdown().await;
+
     let group = common::open(fresh.path()).await;
     assert_eq!(common::read(&group, "apple").await.as_deref(), Some("new"));
     group.shutdown().await;
@@ -369,18 +388,18 @@ async fn a_group_of_one_process_is_restored_in_place() {
 
 /// A network that delivers at once, on the runtime's threads.
 #[derive(Default)]
-struct Direct {
+struct DirectNetwork {
     endpoints: Mutex<BTreeMap<u64, Group<Registers>>>,
     away: AtomicU64,
 }
 
-struct DirectEnd {
+struct DirectTransport {
     from: u64,
-    direct: Arc<Direct>,
+    direct: Arc<DirectNetwork>,
     runtime: tokio::runtime::Handle,
 }
 
-impl DirectEnd {
+impl DirectTransport {
     fn endpoint(&self, to: u64) -> Option<Group<Registers>> {
         let away = self.direct.away.load(Ordering::SeqCst);
         let is_cut = away == to || away == self.from;
@@ -389,7 +408,7 @@ impl DirectEnd {
 }
 
 #[async_trait::async_trait]
-impl PeerTransport for DirectEnd {
+impl PeerTransport for DirectTransport {
     fn send(&self, _group: &str, to: &Member, batch: Bytes) {
         if let Some(endpoint) = self.endpoint(to.raft_id) {
             self.runtime.spawn(async move {
@@ -415,11 +434,11 @@ impl PeerTransport for DirectEnd {
 /// As in a server: loops on threads of their own, time from the clock, and the machine's disks.
 #[tokio::test(flavor = "multi_thread")]
 async fn threads_of_a_server_do_the_same() {
-    let direct = Arc::new(Direct::default());
+    let direct = Arc::new(DirectNetwork::default());
     let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
     let voters: Vec<_> = (1..=3).map(member).collect();
     for (raft_id, dir) in (1..).zip(&dirs) {
-        let end = DirectEnd {
+        let end = DirectTransport {
             from: raft_id,
             direct: Arc::clone(&direct),
             runtime: tokio::runtime::Handle::current(),
@@ -432,14 +451,16 @@ async fn threads_of_a_server_do_the_same() {
             transport: Some(Arc::new(end)),
             ..common::config(dir.path())
         };
-        forgetful(&mut config);
+        short_log(&mut config);
         let group = Group::open(config, Registers::new()).unwrap();
         direct.endpoints.lock().unwrap().insert(raft_id, group);
     }
+
     let groups: Vec<_> = direct.endpoints.lock().unwrap().values().cloned().collect();
     let leads = groups.iter().map(|group| Box::pin(group.wait_leader()));
     futures_util::future::select_all(leads).await.0.unwrap();
     let leader = groups.iter().find(|group| group.status().is_leader).unwrap();
+
     let away = others(&[1, 2, 3], id(leader))[0];
     direct.away.store(away, Ordering::SeqCst);
     let last = groups[away as usize - 1].status().log_last_index;
@@ -449,6 +470,7 @@ async fn threads_of_a_server_do_the_same() {
         let _ =
             leader.propose(Bytes::from(format!("set r{} {}", count % 9, "x".repeat(400)))).await;
     }
+
     direct.away.store(0, Ordering::SeqCst);
     let behind = &groups[away as usize - 1];
     let is_there = |now: GroupStatus| {
@@ -459,6 +481,7 @@ async fn threads_of_a_server_do_the_same() {
     }
     let (one, other) = (leader.status(), behind.status());
     assert!(one.applied_index != other.applied_index || one.state_hash == other.state_hash);
+
     direct.endpoints.lock().unwrap().clear();
     for group in &groups {
         group.shutdown().await;

@@ -48,6 +48,7 @@ fn compress<S: Simd, V: SimdInt<S, Element = u32>>(
     blocks: &[&[Block]; LANES_MAX],
 ) {
     let mut state: [V; 4] = std::array::from_fn(|word| V::from_fn(simd, |lane| states[lane][word]));
+
     for index in 0..blocks[0].len() {
         let words = words(simd, blocks, index);
         let mut next = state;
@@ -55,12 +56,15 @@ fn compress<S: Simd, V: SimdInt<S, Element = u32>>(
             ($($round:literal)*) => { $( next = round::<S, V, $round>(simd, next, &words); )* }
         }
         // The compiler would not unroll a loop, which takes half as long again.
-        rounds!(0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31);
-        rounds!(32 33 34 35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60 61 62 63);
+        rounds!(0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15);
+        rounds!(16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 31);
+        rounds!(32 33 34 35 36 37 38 39 40 41 42 43 44 45 46 47);
+        rounds!(48 49 50 51 52 53 54 55 56 57 58 59 60 61 62 63);
         for (word, next) in state.iter_mut().zip(next) {
             *word += next;
         }
     }
+
     for (word, lanes) in state.iter().enumerate() {
         for (state, lane) in states.iter_mut().zip(lanes.as_slice()) {
             state[word] = *lane;
@@ -81,6 +85,7 @@ fn words<S: Simd, V: SimdInt<S, Element = u32>>(
         let (words, _) = blocks[first / 16][index].as_chunks();
         *vector = V::from_fn(simd, |lane| u32::from_le_bytes(words[first % 16 + lane]));
     }
+
     // Now the number of the message is the upper part of an element's position, and that of the
     // word the lower part. Interleaving the two halves moves the highest bit of each position to
     // its end. After all bits of the message have moved, the parts are exchanged.
@@ -106,13 +111,15 @@ fn round<S: Simd, V: SimdInt<S, Element = u32>, const ROUND: usize>(
         2 => (b ^ c ^ d, 3 * ROUND + 5),
         _ => (c ^ (b | !d), 7 * ROUND),
     };
+
     let sum = a + mixed + (words[word % 16] + V::splat(simd, SINES[ROUND]));
-    let turn = TURNS[ROUND / 16][ROUND % 4];
-    [d, b + (sum << turn | sum >> (32 - turn)), b, c]
+    let rotation = ROTATIONS[ROUND / 16][ROUND % 4];
+    [d, b + (sum << rotation | sum >> (32 - rotation)), b, c]
 }
 
 /// By how many bits each round rotates.
-const TURNS: [[u32; 4]; 4] = [[7, 12, 17, 22], [5, 9, 14, 20], [4, 11, 16, 23], [6, 10, 15, 21]];
+const ROTATIONS: [[u32; 4]; 4] =
+    [[7, 12, 17, 22], [5, 9, 14, 20], [4, 11, 16, 23], [6, 10, 15, 21]];
 
 /// The constant of each round: the first 32 binary digits of `|sin(round + 1)|`.
 const SINES: [u32; 64] = [
@@ -143,10 +150,12 @@ mod tests {
         ) {
             compress::<S, u32x16<S>>(simd, states, blocks);
         }
+
         let bytes: Vec<u8> = (0..LANES_MAX * 192).map(|index| (index * index / 7) as u8).collect();
         let blocks = std::array::from_fn(|lane| &bytes.as_chunks().0[lane * 3..][..3]);
         let mut states = std::array::from_fn(|lane| [1, 2, 3, lane as u32]);
         let mut expected = states;
+
         dispatch!(Level::new(), simd => sixteen(simd, &mut states, &blocks));
         for (state, blocks) in expected.iter_mut().zip(blocks) {
             md5::block_api::compress(state, blocks);

@@ -48,6 +48,7 @@ impl Md5 {
         self.update(&[0x80]);
         self.update(&[0; 64][..zeros as usize]);
         self.update(&bits.to_le_bytes());
+
         let mut digest = [0; 16];
         for (bytes, word) in digest.as_chunks_mut().0.iter_mut().zip(self.state) {
             *bytes = word.to_le_bytes();
@@ -68,6 +69,7 @@ impl Md5 {
             }
             compress(&mut self.state, &[self.rest]);
         }
+
         let (blocks, rest) = data.as_chunks();
         self.rest[..rest.len()].copy_from_slice(rest);
         blocks
@@ -86,6 +88,7 @@ pub fn update_together<T: AsRef<[u8]>>(messages: &mut [(Md5, Vec<T>)]) {
             .iter_mut()
             .map(|(md5, pieces)| Lane { md5, blocks: &[], pieces: pieces.iter() })
             .collect();
+
         loop {
             lanes.retain_mut(Lane::fill);
             match &mut lanes[..] {
@@ -127,6 +130,7 @@ fn step<T>(lanes: &mut [Lane<'_, T>]) {
         states[index] = lane.md5.state;
         (blocks[index], lane.blocks) = lane.blocks.split_at(count);
     }
+
     compress_together(&mut states, &blocks);
     for (lane, state) in lanes.iter_mut().zip(states) {
         lane.md5.state = state;
@@ -152,11 +156,15 @@ mod tests {
             let mut expected = vec![md5::Md5::new(); messages.len()];
             let mut actual = vec![Md5::default(); messages.len()];
             let mut next = seed;
+
             for round in 0..3 {
                 let mut together = Vec::new();
                 for (index, message) in messages.iter().enumerate() {
                     let pieces: Vec<Vec<u8>> = message[round].iter().map(|length| {
-                        (0..*length).map(|_| { next = next.wrapping_mul(5).wrapping_add(17); next ^ index as u8 }).collect()
+                        (0..*length).map(|_| {
+                            next = next.wrapping_mul(5).wrapping_add(17);
+                            next ^ index as u8
+                        }).collect()
                     }).collect();
                     pieces.iter().for_each(|piece| expected[index].update(piece));
                     together.push((actual[index].clone(), pieces));
@@ -164,6 +172,7 @@ mod tests {
                 update_together(&mut together);
                 actual = together.into_iter().map(|(md5, _)| md5).collect();
             }
+
             for (actual, expected) in actual.into_iter().zip(expected) {
                 prop_assert_eq!(actual.finish(), <[u8; 16]>::from(expected.finalize()));
             }

@@ -12,16 +12,16 @@ pub(crate) const BODY_BYTES_MAX: usize = BATCH_BYTES_MAX + LENGTH_BYTES;
 const LENGTH_BYTES: usize = 4;
 /// Bytes after which a body takes no further batch, so that heartbeats do not wait behind it for
 /// long.
-const BODY_BYTES_ENOUGH: usize = 1 << 20;
+const BODY_BYTES_TARGET: usize = 1 << 20;
 
 /// A body being put together.
 #[derive(Default)]
-pub(crate) struct Body {
+pub(crate) struct BatchBody {
     bytes: BytesMut,
     batches: usize,
 }
 
-impl Body {
+impl BatchBody {
     /// Adds a batch.
     pub(crate) fn add(&mut self, batch: &[u8]) {
         self.bytes.reserve(LENGTH_BYTES + batch.len());
@@ -31,8 +31,8 @@ impl Body {
     }
 
     /// Returns whether another batch of this length fits.
-    pub(crate) fn has_room(&self, length: usize) -> bool {
-        self.bytes.len() + LENGTH_BYTES + length <= BODY_BYTES_ENOUGH
+    pub(crate) fn fits(&self, length: usize) -> bool {
+        self.bytes.len() + LENGTH_BYTES + length <= BODY_BYTES_TARGET
     }
 
     /// Returns the number of batches.
@@ -68,12 +68,12 @@ mod tests {
 
     #[test]
     fn batches_come_out_as_they_went_in() {
-        let mut body = Body::default();
+        let mut body = BatchBody::default();
         for batch in [&b"first"[..], b"", b"third"] {
-            assert!(body.has_room(batch.len()));
+            assert!(body.fits(batch.len()));
             body.add(batch);
         }
-        assert_eq!((body.batches(), body.has_room(BODY_BYTES_ENOUGH)), (3, false));
+        assert_eq!((body.batches(), body.fits(BODY_BYTES_TARGET)), (3, false));
         let bytes = body.into_bytes();
         assert_eq!(&bytes[..9], b"\x05\0\0\0first");
         assert_eq!(split(bytes.clone()).unwrap(), [&b"first"[..], b"", b"third"]);

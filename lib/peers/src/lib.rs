@@ -1,8 +1,8 @@
 //! Raft peers over HTTP: carries batches of messages and snapshots between replicas of a group.
 //!
 //! ```text
-//!   driver --send--> lane of the member (queue, task) --POST /raft/v1/{group}/messages--> peer_router --> driver
-//!   driver --send_snapshot--------stream: POST /raft/v1/{group}/snapshot----------------> peer_router --> driver
+//!   send --> the member's queue --POST /raft/v1/{group}/messages--> peer_router --> driver
+//!   send_snapshot ------stream: POST /raft/v1/{group}/snapshot----> peer_router --> driver
 //! ```
 //!
 //! Messages may be lost. What does not fit its queue, or cannot be delivered at once, is dropped,
@@ -11,17 +11,17 @@
 //!
 //! Invariants:
 //! * `send` never blocks and never waits for the network.
-//! * A member that is away costs its lane's queue and one attempt at a time.
-//! * No byte of a call is read before its proof is checked.
+//! * An unreachable member costs its queue and one attempt at a time.
+//! * No byte of a call is read before its signature is checked.
 //! * A snapshot is never held in memory as a whole.
 //!
 //! Not here: what messages say (see `consensus`), how a connection is authenticated (see
 //! `client::http`).
 
 mod batch;
-mod lane;
 pub mod metrics;
 mod router;
+mod sender;
 
-pub use lane::HttpPeers;
 pub use router::peer_router;
+pub use sender::HttpPeers;

@@ -1,6 +1,6 @@
 //! The receiving side: passes each batch and each snapshot to its group.
 //!
-//! Not here: the sending side (`lane`).
+//! Not here: the sending side (`sender`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use crate::batch::{BODY_BYTES_MAX, split};
 const SNAPSHOTS_MAX: usize = 2;
 
 #[derive(Clone)]
-struct Served {
+struct PeerRouterState {
     groups: Arc<BTreeMap<String, Arc<dyn PeerEndpoint>>>,
     verifier: Arc<Verifier>,
     snapshots: Arc<Semaphore>,
 }
 
-impl Served {
+impl PeerRouterState {
     fn group(&self, name: &str) -> Result<Arc<dyn PeerEndpoint>, Failure> {
         let absent =
             || Failure::new(Status::Retry, format!("no replica of group {name} runs here"));
@@ -43,51 +43,52 @@ pub fn peer_router(groups: Vec<Arc<dyn PeerEndpoint>>, verifier: Arc<Verifier>) 
     let groups = groups.into_iter().map(|group| (group.group().to_owned(), group)).collect();
     let snapshots = Arc::new(Semaphore::new(SNAPSHOTS_MAX));
     Router::new()
-        .route(PEER_MESSAGES_PATH, post(take_messages))
-        .route(PEER_SNAPSHOT_PATH, post(take_snapshot))
-        .with_state(Served { groups: Arc::new(groups), verifier, snapshots })
+        .route(PEER_MESSAGES_PATH, post(receive_messages))
+        .route(PEER_SNAPSHOT_PATH, post(receive_snapshot))
+        .with_state(PeerRouterState { groups: Arc::new(groups), verifier, snapshots })
 }
 
-async fn take_messages(
-    State(served): State<Served>,
+async fn receive_messages(
+    State(state): State<PeerRouterState>,
     Path(group): Path<String>,
     request: Request<Body>,
 ) -> Response {
-    let (exchange, body) = match Exchange::receive(&served.verifier, request, BODY_BYTES_MAX).await
-    {
+    let (exchange, body) = match Exchange::receive(&state.verifier, request, BODY_BYTES_MAX).await {
         Ok(received) => received,
         Err(refusal) => return refusal,
     };
     let Some(batches) = split(body) else {
         return exchange.malformed("batches whose lengths disagree".to_owned());
     };
+
     let outcome = async {
-        let group = served.group(&group)?;
+        let group = state.group(&group)?;
         let mut outcome = Ok(());
         for batch in batches {
             // A refused batch says nothing about the next one, because they may be of different
             // terms.
-            let taken = group.receive(batch).await;
-            outcome = outcome.and(taken);
+            let result = group.receive(batch).await;
+            outcome = outcome.and(result);
         }
         outcome
     };
     exchange.answer(outcome.await.map_err(CallError::Failed))
 }
 
-async fn take_snapshot(
-    State(served): State<Served>,
+async fn receive_snapshot(
+    State(state): State<PeerRouterState>,
     Path(group): Path<String>,
     request: Request<Body>,
 ) -> Response {
-    let (incoming, head) = match Exchange::receive_stream(&served.verifier, request).await {
+    let (incoming, head) = match Exchange::receive_stream(&state.verifier, request).await {
         Ok(received) => received,
         Err(refusal) => return refusal,
     };
+
     incoming.take(|runs| async move {
-        let group = served.group(&group)?;
+        let group = state.group(&group)?;
         let busy = |_| Failure::new(Status::Retry, "enough snapshots are being taken in");
-        let _slot = served.snapshots.try_acquire().map_err(busy)?;
+        let _slot = state.snapshots.try_acquire().map_err(busy)?;
         let pieces: SnapshotStream = Box::pin(runs.map(|run| run.map(|run| run.data)));
         group.receive_snapshot(head, pieces).await
     })

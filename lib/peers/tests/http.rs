@@ -31,6 +31,7 @@ async fn batches_arrive_in_order_from_any_thread() {
     let group = FakeGroup::open();
     let (address, _task) = serve_group(&group).await;
     let peers = peers();
+
     // The driver's thread is outside of the runtime.
     let driver = std::thread::spawn(move || {
         for number in 0..500 {
@@ -38,6 +39,7 @@ async fn batches_arrive_in_order_from_any_thread() {
         }
         peers
     });
+
     let arrived = group.arrived(500).await;
     assert_eq!(arrived, (0..500).map(numbered).collect::<Vec<_>>());
     drop(driver.join().unwrap());
@@ -50,7 +52,7 @@ async fn refused_batch_does_not_stand_in_the_way_of_the_next() {
     let peers = peers();
     peers.send("om", &member(&address), Bytes::from_static(b"malformed"));
     group.arrived(1).await;
-    // It was answered with a failure, so the lane pauses and then goes on.
+    // It was answered with a failure, so the queue pauses and then goes on.
     let mut sent = 0;
     while group.batches.borrow().len() < 2 {
         sent += 1;
@@ -68,6 +70,7 @@ async fn member_that_takes_nothing_costs_a_queue_and_no_more() {
     for _ in 0..200 {
         peers.send("om", &member(&address), large.clone());
     }
+
     group.gate.add_permits(1000);
     // At most 32 MiB were queued, and one body was under way.
     let arrived = group.arrived(1).await;
@@ -83,10 +86,12 @@ async fn member_that_comes_back_is_sent_to_again() {
     let group = FakeGroup::open();
     let peers = peers();
     peers.send("om", &member(&address), numbered(1));
+
     // The first connection is accepted and never served, as by a stopped process.
     let (stopped, _) = listener.accept().await.unwrap();
     let router = peer_router(vec![group.clone()], Verifier::new(key()));
     let _task = listen(listener, router);
+
     let mut number = 2;
     while group.batches.borrow().is_empty() {
         peers.send("om", &member(&address), numbered(number));

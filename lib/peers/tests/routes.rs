@@ -1,5 +1,5 @@
 //! Tests every route of an internal listener, from the table. A call is refused and changes nothing
-//! if its proof is missing, wrong, of another cluster, too late, for another node, or already used.
+//! if its signature is missing, wrong, of another cluster, too late, for another node, or replayed.
 
 #![allow(clippy::unwrap_used, reason = "a failed expectation ends the test")]
 
@@ -43,9 +43,9 @@ use wire::status::{Failure, Status};
 
 /// All services in one. It counts the calls that reach them.
 #[derive(Default)]
-struct Counting(AtomicUsize);
+struct CountingServices(AtomicUsize);
 
-impl Counting {
+impl CountingServices {
     fn note<T>(&self) -> Result<T, Failure> {
         self.0.fetch_add(1, Ordering::SeqCst);
         Err(Failure::new(Status::Refused, "only counted"))
@@ -53,28 +53,28 @@ impl Counting {
 }
 
 #[async_trait]
-impl OmService for Counting {
+impl OmService for CountingServices {
     async fn handle(&self, _: OmRequest) -> Result<OmReply, CallError> {
         Ok(self.note()?)
     }
 }
 
 #[async_trait]
-impl ScmService for Counting {
+impl ScmService for CountingServices {
     async fn handle(&self, _: ScmRequest) -> Result<ScmReply, Failure> {
         self.note()
     }
 }
 
 #[async_trait]
-impl GatewayService for Counting {
+impl GatewayService for CountingServices {
     async fn handle(&self, _: GatewayRequest) -> Result<GatewayReply, CallError> {
         Ok(self.note()?)
     }
 }
 
 #[async_trait]
-impl DatanodeService for Counting {
+impl DatanodeService for CountingServices {
     async fn write_block(&self, _: WriteBlock, _: ChunkStream) -> Result<BlockReceipt, Failure> {
         self.note()
     }
@@ -97,7 +97,7 @@ impl DatanodeService for Counting {
 }
 
 #[async_trait]
-impl PeerEndpoint for Counting {
+impl PeerEndpoint for CountingServices {
     fn group(&self) -> &str {
         "om"
     }
@@ -176,7 +176,7 @@ async fn call(path: &str, transport: Arc<Transport>, peer: HostPort) {
         }
         PEER_MESSAGES_PATH => {
             HttpPeers::new(transport).send("om", &member(&peer), Bytes::from_static(b"batch"));
-            // The lane delivers while the test waits for it.
+            // The queue delivers while the test waits for it.
             std::future::pending().await
         }
         PEER_SNAPSHOT_PATH => {
@@ -192,9 +192,10 @@ async fn captured(path: &'static str, config: TransportConfig) -> Vec<u8> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let peer = HostPort::from(listener.local_addr().unwrap());
     let calling = tokio::spawn(call(path, Transport::of_node(config), peer));
+
     let (mut stream, _) = listener.accept().await.unwrap();
     let mut bytes = Vec::new();
-    while !is_whole(&bytes) {
+    while !is_complete(&bytes) {
         let mut piece = [0; 4096];
         let read = stream.read(&mut piece).await.unwrap();
         bytes.extend_from_slice(&piece[..read]);
@@ -205,10 +206,11 @@ async fn captured(path: &'static str, config: TransportConfig) -> Vec<u8> {
 
 /// Returns whether a request is complete. Of one that streams, the head and the first chunk are
 /// enough.
-fn is_whole(bytes: &[u8]) -> bool {
+fn is_complete(bytes: &[u8]) -> bool {
     let Some(head) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else {
         return false;
     };
+
     let text = String::from_utf8_lossy(&bytes[..head]).to_lowercase();
     let body = &bytes[head + 4..];
     match text.lines().find_map(|line| line.strip_prefix("content-length: ")) {
@@ -228,9 +230,9 @@ fn is_whole(bytes: &[u8]) -> bool {
 async fn status(server: &HostPort, request: &[u8]) -> u16 {
     let mut stream = TcpStream::connect(server.as_str()).await.unwrap();
     stream.write_all(request).await.unwrap();
-    let mut answer = [0; 12];
-    stream.read_exact(&mut answer).await.unwrap();
-    std::str::from_utf8(&answer[9..]).unwrap().parse().unwrap()
+    let mut response = [0; 12];
+    stream.read_exact(&mut response).await.unwrap();
+    std::str::from_utf8(&response[9..]).unwrap().parse().unwrap()
 }
 
 /// Returns the request with one header's value changed by `change`.
@@ -245,9 +247,9 @@ fn with_header(request: &[u8], name: &str, change: impl Fn(&str) -> String) -> V
     [lines.join("\r\n").as_bytes(), &request[head..]].concat()
 }
 
-struct OffClock;
+struct SkewedClock;
 
-impl Clock for OffClock {
+impl Clock for SkewedClock {
     fn now_ms(&self) -> UnixMs {
         SystemClock.now_ms() - CLOCK_SKEW_MS - 5000
     }
@@ -257,7 +259,7 @@ impl Clock for OffClock {
     }
 }
 
-async fn start(services: &Arc<Counting>, receivers: Vec<HostPort>) -> HostPort {
+async fn start(services: &Arc<CountingServices>, receivers: Vec<HostPort>) -> HostPort {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = HostPort::from(listener.local_addr().unwrap());
     let verifier = Verifier::of_node(key(), receivers);
@@ -274,16 +276,18 @@ async fn start(services: &Arc<Counting>, receivers: Vec<HostPort>) -> HostPort {
 
 #[tokio::test]
 async fn every_route_asks_for_a_proof_and_takes_it_once() {
-    let services = Arc::new(Counting::default());
+    let services = Arc::new(CountingServices::default());
     // The calls are captured on their way to other addresses.
     let anyones = start(&services, Vec::new()).await;
     let own = start(&services, vec![HostPort::new("m1:9002").unwrap()]).await;
     let config = || TransportConfig::new(key(), "m1");
     let mut effects = 0;
+
     for (method, path) in ROUTES {
         let genuine = captured(path, config()).await;
         let expected = format!("{method} {} ", path.replace("{group}", "om"));
         assert!(genuine.starts_with(expected.as_bytes()), "{path}");
+
         let other_cluster = ClusterKey::new(ClusterId(Uuid::from_u128(5)), [1; 32]);
         let refused = [
             (401, "bare", with_header(&genuine, "x-ferrozone-mac", |_| String::new())),
@@ -318,12 +322,13 @@ async fn every_route_asks_for_a_proof_and_takes_it_once() {
             (
                 401,
                 "expired",
-                captured(path, TransportConfig { clock: Arc::new(OffClock), ..config() }).await,
+                captured(path, TransportConfig { clock: Arc::new(SkewedClock), ..config() }).await,
             ),
         ];
         for (code, what, request) in refused {
             assert_eq!(status(&anyones, &request).await, code, "{path}, {what}");
         }
+
         assert_eq!(status(&own, &genuine).await, 403, "{path}, to another node");
         assert_eq!(services.0.load(Ordering::SeqCst), effects, "{path}");
         assert_eq!(status(&anyones, &genuine).await, 200, "{path}");
@@ -331,6 +336,7 @@ async fn every_route_asks_for_a_proof_and_takes_it_once() {
         assert_eq!(status(&anyones, &genuine).await, 401, "{path}, replayed");
         assert_eq!(services.0.load(Ordering::SeqCst), effects, "{path}");
     }
+
     let unknown = with_header(&captured(OM_PATH, config()).await, "x-none", |_| String::new());
     let moved = String::from_utf8_lossy(&unknown).replacen(OM_PATH, "/om/v2", 1).into_bytes();
     assert_eq!(status(&anyones, &moved).await, 404);

@@ -33,6 +33,7 @@ pub fn start<T: Send + 'static>(
     mut step: impl FnMut(&mut Vec<T>) -> ControlFlow<()> + Send + 'static,
 ) -> io::Result<Ended> {
     let (ended, receiver) = oneshot::channel();
+
     if node::current().is_some() {
         task::spawn(async move {
             let mut inputs = Vec::new();
@@ -47,6 +48,7 @@ pub fn start<T: Send + 'static>(
         });
         return Ok(receiver);
     }
+
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         let mut inputs = Vec::new();
         while inbox.blocking_recv_many(&mut inputs, INPUTS_MAX) > 0 {
@@ -104,6 +106,7 @@ mod tests {
             ControlFlow::Continue(())
         })
         .unwrap();
+
         for input in [1, 2, 3, 0] {
             sender.send(input).await.unwrap();
         }
@@ -149,6 +152,7 @@ mod tests {
             })
         })
         .unwrap();
+
         tokio::time::sleep(Duration::from_millis(2500)).await;
         node::kill(2);
         tokio::time::sleep(Duration::from_secs(10)).await;

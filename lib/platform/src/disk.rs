@@ -173,6 +173,7 @@ pub fn close_to_others(path: &Path, is_ours: impl Fn(&DirEntry) -> bool) -> io::
             return Ok(());
         }
     }
+
     // This fails if another user owns the directory, as with a mount point. The
     // files are private all the same.
     let _ = std::fs::set_permissions(path, Permissions::from_mode(DIRECTORY_MODE));
@@ -284,13 +285,13 @@ impl DiskIo for Directory {
         // By path, because a handle would keep answering after the directory was unmounted or
         // removed.
         let stat = rustix::fs::statvfs(&self.path)?;
-        Ok(room_of(stat.f_blocks, stat.f_bfree, stat.f_bavail, stat.f_frsize))
+        Ok(space_of(stat.f_blocks, stat.f_bfree, stat.f_bavail, stat.f_frsize))
     }
 }
 
 /// Calculates the space from a file system's block counts. We cannot use the blocks that are
 /// reserved for root, so they count as neither free nor used, as in `df`.
-fn room_of(blocks: u64, free: u64, available: u64, block_bytes: u64) -> Room {
+fn space_of(blocks: u64, free: u64, available: u64, block_bytes: u64) -> Room {
     let used = blocks.saturating_sub(free);
     let bytes = |blocks: u64| blocks.saturating_mul(block_bytes);
     Room { capacity: bytes(used.saturating_add(available)), available: bytes(available) }
@@ -341,6 +342,7 @@ impl BlockFile for SystemFile {
             offset,
             ReadWriteFlags::NOWAIT,
         );
+
         match got {
             Ok(count) if count == length => Ok(Some(buffer)),
             // It is only partly in memory, or the file system lacks the flag. The
@@ -357,6 +359,7 @@ impl BlockFile for SystemFile {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         let mut done = 0;
         while done < total {
+            // Skip what earlier calls have written.
             let mut skip = done;
             let mut slices = Vec::with_capacity(parts.len());
             for part in parts {
@@ -367,6 +370,7 @@ impl BlockFile for SystemFile {
                     skip = 0;
                 }
             }
+
             match rustix::io::pwritev(&self.file, &slices, offset + done as u64) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(count) => done += count,
@@ -467,6 +471,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = Directory::open(&dir.path().join("made")).unwrap();
         assert!(disk.lock().unwrap());
+
         let file = disk.open("new", OpenMode::Fresh).unwrap();
         file.allocate(0, 1 << 20).unwrap();
         file.write_at(4096, &[b"some ", b"bytes"]).unwrap();
@@ -475,14 +480,18 @@ mod tests {
         file.drop_cached(1).unwrap();
         assert_eq!(file.read_at(4096, 10).unwrap(), b"some bytes");
         assert_eq!(file.read_at((1 << 20) - 3, 10).unwrap(), [0; 3], "fewer only at the end");
+
         file.punch(4096, 4096).unwrap();
         assert_eq!(file.read_at(4096, 10).unwrap(), [0; 10]);
+
         disk.rename("new", "old").unwrap();
         disk.sync_names().unwrap();
         assert_eq!(disk.list().unwrap(), ["lock", "old"]);
         assert!(disk.open("new", OpenMode::Existing).is_err());
+
         let other = Directory::open(&dir.path().join("made")).unwrap();
         assert!(!other.lock().unwrap(), "one process serves a disk");
+
         assert!(disk.room().unwrap().capacity > 0);
         std::fs::remove_dir_all(dir.path().join("made")).unwrap();
         assert!(disk.room().is_err(), "a directory that is gone is noticed");
@@ -534,10 +543,10 @@ mod tests {
     fn room_is_reckoned_as_df_does() {
         // ext4 keeps a twentieth for root. Of 100 blocks 30 are used, and 65 are free for
         // everybody.
-        assert_eq!(room_of(100, 70, 65, 4096), Room { capacity: 95 * 4096, available: 65 * 4096 });
+        assert_eq!(space_of(100, 70, 65, 4096), Room { capacity: 95 * 4096, available: 65 * 4096 });
         // Nothing is left for us, though root could still write: the disk is full.
-        assert_eq!(room_of(100, 5, 0, 4096), Room { capacity: 95 * 4096, available: 0 });
+        assert_eq!(space_of(100, 5, 0, 4096), Room { capacity: 95 * 4096, available: 0 });
         // Contradictory counts, as network file systems report them, cause no overflow.
-        assert_eq!(room_of(0, 7, u64::MAX, 4096).available, u64::MAX);
+        assert_eq!(space_of(0, 7, u64::MAX, 4096).available, u64::MAX);
     }
 }

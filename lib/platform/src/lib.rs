@@ -13,7 +13,7 @@
 //! | `open_files` | how many files the process may open, and who gets them |
 //! | `simulated` | a disk in memory that forgets what was not synced |
 //! | `task` | tasks and blocking work |
-//! | `actor` | a loop that owns its state and takes inputs from a queue: a thread, or a task when simulated |
+//! | `actor` | a loop that owns its state and takes inputs from a queue: a thread or a task |
 //! | `watch` | one value that many tasks wait for, and wake in the order in which they came |
 //! | `abort` | the end of the process, or of a simulated node |
 //! | `node` | which simulated node is running, and how it is paused and ended |

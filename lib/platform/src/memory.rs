@@ -11,31 +11,33 @@ use std::time::Duration;
 use std::{fs, io};
 
 /// How often the size of the process is checked.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The longest pause between checks. The pause grows while almost no memory can be returned.
-const PAUSE_LONGEST: Duration = Duration::from_secs(300);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// The allocator is asked only if the process is this many bytes larger than its smallest size so
 /// far. Asking keeps other threads from allocating memory for some milliseconds.
-const WORTHWHILE: u64 = 64 << 20;
+const TRIM_THRESHOLD_BYTES: u64 = 64 << 20;
 
 /// Starts a thread that regularly makes the allocator return unused memory.
 /// Fails if no thread can be started.
 pub fn give_back_freed() -> io::Result<()> {
     let watch = || {
         let mut least = resident_bytes();
-        let mut pause = LOOK_INTERVAL;
+        let mut pause = CHECK_INTERVAL;
         loop {
             std::thread::sleep(pause);
             let before = resident_bytes();
-            if before > least + WORTHWHILE {
+            if before > least + TRIM_THRESHOLD_BYTES {
                 trim();
             }
-            let is_in_use =
-                before > least + WORTHWHILE && resident_bytes() + WORTHWHILE / 4 > before;
-            pause = if is_in_use { (pause * 2).min(PAUSE_LONGEST) } else { LOOK_INTERVAL };
+
+            let is_in_use = before > least + TRIM_THRESHOLD_BYTES
+                && resident_bytes() + TRIM_THRESHOLD_BYTES / 4 > before;
+            pause = if is_in_use { (pause * 2).min(CHECK_INTERVAL_MAX) } else { CHECK_INTERVAL };
             least = least.min(resident_bytes());
         }
     };
+
     std::thread::Builder::new().name("memory".to_owned()).spawn(watch).map(drop)
 }
 

@@ -25,10 +25,12 @@ pub type NodeIndex = u32;
 thread_local! {
     static CURRENT: Cell<Option<NodeIndex>> = const { Cell::new(None) };
     /// How often each node was killed.
-    static DEATHS: RefCell<BTreeMap<NodeIndex, u64>> = const { RefCell::new(BTreeMap::new()) };
+    static KILL_COUNTS: RefCell<BTreeMap<NodeIndex, u64>> = const { RefCell::new(BTreeMap::new()) };
     /// Paused nodes, with the tasks that would have run meanwhile.
-    static PAUSED: RefCell<BTreeMap<NodeIndex, Vec<Waker>>> = const { RefCell::new(BTreeMap::new()) };
-    static TASKS: RefCell<BTreeMap<NodeIndex, Vec<AbortHandle>>> = const { RefCell::new(BTreeMap::new()) };
+    static PAUSED: RefCell<BTreeMap<NodeIndex, Vec<Waker>>> =
+        const { RefCell::new(BTreeMap::new()) };
+    static TASKS: RefCell<BTreeMap<NodeIndex, Vec<AbortHandle>>> =
+        const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Returns the node whose code is running on this thread. None in production,
@@ -39,37 +41,37 @@ pub fn current() -> Option<NodeIndex> {
 
 /// Runs `act` as the node.
 pub fn enter<T>(node: Option<NodeIndex>, act: impl FnOnce() -> T) -> T {
-    struct Back(Option<NodeIndex>);
-    impl Drop for Back {
+    struct RestoreNode(Option<NodeIndex>);
+    impl Drop for RestoreNode {
         fn drop(&mut self) {
             CURRENT.set(self.0);
         }
     }
     // This also restores the node if `act` unwinds.
-    let _back = Back(CURRENT.replace(node));
+    let _restore = RestoreNode(CURRENT.replace(node));
     act()
 }
 
 /// Polls a future as the node, until the node dies.
-pub fn scope<F: Future>(node: Option<NodeIndex>, future: F) -> Scoped<F> {
-    Scoped { node, deaths: node.map_or(0, deaths), future: Some(Box::pin(future)) }
+pub fn scope<F: Future>(node: Option<NodeIndex>, future: F) -> NodeFuture<F> {
+    NodeFuture { node, kill_count: node.map_or(0, kill_count), future: Some(Box::pin(future)) }
 }
 
 /// See [`scope`].
-pub struct Scoped<F: Future> {
+pub struct NodeFuture<F: Future> {
     node: Option<NodeIndex>,
     /// How often the node had died when this was made.
-    deaths: u64,
+    kill_count: u64,
     future: Option<Pin<Box<F>>>,
 }
 
-impl<F: Future> Scoped<F> {
+impl<F: Future> NodeFuture<F> {
     fn is_dead(&self) -> bool {
-        self.node.is_some_and(|node| deaths(node) != self.deaths)
+        self.node.is_some_and(|node| kill_count(node) != self.kill_count)
     }
 }
 
-impl<F: Future> Future for Scoped<F> {
+impl<F: Future> Future for NodeFuture<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
@@ -77,7 +79,7 @@ impl<F: Future> Future for Scoped<F> {
             return Poll::Pending;
         }
         let node = self.node;
-        if node.is_some_and(|node| waits(node, context)) {
+        if node.is_some_and(|node| park_if_paused(node, context)) {
             return Poll::Pending;
         }
         match &mut self.future {
@@ -87,7 +89,7 @@ impl<F: Future> Future for Scoped<F> {
     }
 }
 
-impl<F: Future> Drop for Scoped<F> {
+impl<F: Future> Drop for NodeFuture<F> {
     fn drop(&mut self) {
         let Some(future) = self.future.take() else { return };
         if self.is_dead() {
@@ -99,7 +101,7 @@ impl<F: Future> Drop for Scoped<F> {
 }
 
 /// Whether the node is paused. If so, the task is woken when the node is resumed.
-fn waits(node: NodeIndex, context: &Context<'_>) -> bool {
+fn park_if_paused(node: NodeIndex, context: &Context<'_>) -> bool {
     PAUSED.with_borrow_mut(|paused| {
         let waiting = paused.get_mut(&node);
         waiting.map(|waiting| waiting.push(context.waker().clone())).is_some()
@@ -121,12 +123,12 @@ pub fn resume(node: NodeIndex) {
     }
 }
 
-fn deaths(node: NodeIndex) -> u64 {
-    DEATHS.with_borrow(|deaths| deaths.get(&node).copied().unwrap_or(0))
+fn kill_count(node: NodeIndex) -> u64 {
+    KILL_COUNTS.with_borrow(|kill_count| kill_count.get(&node).copied().unwrap_or(0))
 }
 
 /// Counts a task to the node.
-pub(crate) fn note(node: NodeIndex, task: AbortHandle) {
+pub(crate) fn register_task(node: NodeIndex, task: AbortHandle) {
     TASKS.with_borrow_mut(|tasks| {
         let tasks = tasks.entry(node).or_default();
         if tasks.len() >= 64 && tasks.len().is_power_of_two() {
@@ -139,7 +141,7 @@ pub(crate) fn note(node: NodeIndex, task: AbortHandle) {
 /// Ends every task of the node. It is no longer paused when it is started again.
 pub fn kill(node: NodeIndex) {
     PAUSED.with_borrow_mut(|paused| paused.remove(&node));
-    DEATHS.with_borrow_mut(|deaths| *deaths.entry(node).or_default() += 1);
+    KILL_COUNTS.with_borrow_mut(|kill_count| *kill_count.entry(node).or_default() += 1);
     let tasks = TASKS.with_borrow_mut(|tasks| tasks.remove(&node)).unwrap_or_default();
     for task in tasks {
         task.abort();
@@ -167,10 +169,12 @@ mod tests {
                 }
             })
         });
+
         tokio::time::sleep(Duration::from_millis(2500)).await;
         pause(7);
         tokio::time::sleep(Duration::from_secs(10)).await;
         assert_eq!(count.load(Ordering::SeqCst), 2);
+
         resume(7);
         tokio::time::sleep(Duration::from_millis(1500)).await;
         assert_eq!(
@@ -178,6 +182,7 @@ mod tests {
             4,
             "the timer that was due strikes at once, the next a second later"
         );
+
         pause(7);
         kill(7);
         tokio::time::sleep(Duration::from_secs(10)).await;

@@ -5,7 +5,8 @@
 //! says "not found" for a key that exists. So the file below redb compares them here:
 //!
 //! ```text
-//!  header --> catalogs of tables --> branches --> leaves         each names the checksums of the pages below it
+//!  header --> catalogs of tables --> branches --> leaves
+//!  (each names the checksums of the pages below it)
 //! ```
 //!
 //! redb reads a page only after the one above it, which has told us the checksum. A page whose
@@ -93,22 +94,22 @@ pub type RowCheck = fn(&str, &[u8], &[u8]) -> bool;
 /// What is known of the pages of an open file.
 #[derive(Debug, Default)]
 pub struct PageChecks {
-    known: Mutex<Known>,
+    known: Mutex<PageChecksums>,
     /// The tables whose rows carry checksums of their own, and the check of such a row.
     checked_rows: Option<(Vec<&'static str>, RowCheck)>,
 }
 
 /// How each page is checked, and the lower half of its checksum, by page number.
 #[derive(Debug, Default)]
-struct Known {
-    ways: Vec<Way>,
+struct PageChecksums {
+    methods: Vec<CheckMethod>,
     sums: Vec<u64>,
-    trees: Vec<Tree>,
+    trees: Vec<TreeLayout>,
 }
 
 /// How a page is checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Way {
+enum CheckMethod {
     #[default]
     Unknown,
     /// By a hash of all its bytes, as this process wrote them.
@@ -119,7 +120,7 @@ enum Way {
 
 /// What the pages of a tree look like.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Tree {
+struct TreeLayout {
     /// Length of each key; None if they differ.
     key_bytes: Option<usize>,
     /// Length of each value; None if they differ.
@@ -132,17 +133,17 @@ struct Tree {
 
 /// A page and its checksum, as the page above it names them.
 #[derive(Debug, Clone, Copy)]
-struct Child {
+struct PageRef {
     page: u64,
     length: u64,
     sum: u64,
-    tree: Tree,
+    tree: TreeLayout,
 }
 
 impl PageChecks {
     /// Creates the checks for a file of these tables, whose rows all carry checksums of their own.
-    pub fn with_checked_rows(tables: Vec<&'static str>, is_right: RowCheck) -> Self {
-        Self { checked_rows: Some((tables, is_right)), ..Self::default() }
+    pub fn with_checked_rows(tables: Vec<&'static str>, is_intact: RowCheck) -> Self {
+        Self { checked_rows: Some((tables, is_intact)), ..Self::default() }
     }
 
     /// Fills `out` from the file. The error carries a [`DamagedPage`] if the bytes are not what was
@@ -159,11 +160,12 @@ impl PageChecks {
             let below = self.check_page(offset, out)?;
             return Ok(below.is_none().then_some(DamagedPage { offset }));
         }
+
         // Shorter reads only check whether it is a redb file. A file that is being created has no
         // magic yet.
         if out.len() >= HEADER_BYTES && out.starts_with(MAGIC) {
             let roots = roots(out).ok_or_else(|| damaged(offset))?;
-            self.learn(&roots)?;
+            self.remember_checksums(&roots)?;
         }
         Ok(None)
     }
@@ -173,7 +175,8 @@ impl PageChecks {
         let mut header = [0; HEADER_BYTES];
         read_into(file, 0, &mut header)?;
         let mut level = roots(&header).ok_or_else(|| damaged(0))?;
-        self.learn(&level)?;
+        self.remember_checksums(&level)?;
+
         let mut bytes = Vec::new();
         while !level.is_empty() {
             // Level by level and in the order of the file, which is much faster on rotating disks.
@@ -194,18 +197,18 @@ impl PageChecks {
     pub fn write(&self, file: &dyn BlockFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
         file.write_at(offset, &[bytes])?;
         if offset != 0 {
-            self.known.lock().set(offset / PAGE_BYTES, Way::Written, xxh3_64(bytes));
+            self.known.lock().set(offset / PAGE_BYTES, CheckMethod::Written, xxh3_64(bytes));
         }
         Ok(())
     }
 
     /// Checks a page of a tree. Returns the pages below it, or None if it is a damaged leaf whose
     /// rows must be checked one by one.
-    fn check_page(&self, offset: u64, bytes: &[u8]) -> io::Result<Option<Vec<Child>>> {
-        let (way, sum, tree) = self.known.lock().get(offset / PAGE_BYTES);
-        let below = match (way, tree) {
-            (Way::Written, _) if xxh3_64(bytes) == sum => Some(Vec::new()),
-            (Way::Tree(_), Some(tree)) => {
+    fn check_page(&self, offset: u64, bytes: &[u8]) -> io::Result<Option<Vec<PageRef>>> {
+        let (method, sum, tree) = self.known.lock().get(offset / PAGE_BYTES);
+        let below = match (method, tree) {
+            (CheckMethod::Written, _) if xxh3_64(bytes) == sum => Some(Vec::new()),
+            (CheckMethod::Tree(_), Some(tree)) => {
                 let part = checked_part(bytes, tree).filter(|part| xxh3_128(part) as u64 == sum);
                 if part.is_none() && self.has_damaged_row(bytes, tree) {
                     return Ok(None);
@@ -214,59 +217,63 @@ impl PageChecks {
             }
             _ => None,
         };
+
         let below = below.ok_or_else(|| damaged(offset))?;
-        self.learn(&below)?;
+        self.remember_checksums(&below)?;
         Ok(Some(below))
     }
 
     /// Whether a damaged page is a leaf whose rows can be checked one by one, and one of them is
     /// damaged.
-    fn has_damaged_row(&self, page: &[u8], tree: Tree) -> bool {
-        let Some((tables, is_right)) = &self.checked_rows else { return false };
+    fn has_damaged_row(&self, page: &[u8], tree: TreeLayout) -> bool {
+        let Some((tables, is_intact)) = &self.checked_rows else { return false };
         // The page may belong to another table, so a row is right if it fits any of them.
         let is_damaged = |(row_key, stored): (&[u8], &[u8])| {
-            !tables.iter().any(|table| is_right(table, row_key, stored))
+            !tables.iter().any(|table| is_intact(table, row_key, stored))
         };
         rows_of(page, tree).is_some_and(|rows| rows.into_iter().any(is_damaged))
     }
 
-    fn learn(&self, children: &[Child]) -> io::Result<()> {
+    fn remember_checksums(&self, children: &[PageRef]) -> io::Result<()> {
         if children.is_empty() {
             return Ok(());
         }
         let mut known = self.known.lock();
         for child in children {
             // What this process wrote there is newer than what an old page says.
-            if known.get(child.page).0 == Way::Unknown {
+            if known.get(child.page).0 == CheckMethod::Unknown {
                 let number =
                     known.number_of(child.tree).ok_or_else(|| damaged(child.page * PAGE_BYTES))?;
-                known.set(child.page, Way::Tree(number), child.sum);
+                known.set(child.page, CheckMethod::Tree(number), child.sum);
             }
         }
         Ok(())
     }
 }
 
-impl Known {
-    fn get(&self, page: u64) -> (Way, u64, Option<Tree>) {
+impl PageChecksums {
+    fn get(&self, page: u64) -> (CheckMethod, u64, Option<TreeLayout>) {
         let at = page as usize;
-        let way = self.ways.get(at).copied().unwrap_or_default();
-        let tree =
-            if let Way::Tree(number) = way { self.trees.get(usize::from(number)) } else { None };
-        (way, self.sums.get(at).copied().unwrap_or_default(), tree.copied())
+        let method = self.methods.get(at).copied().unwrap_or_default();
+        let tree = if let CheckMethod::Tree(number) = method {
+            self.trees.get(usize::from(number))
+        } else {
+            None
+        };
+        (method, self.sums.get(at).copied().unwrap_or_default(), tree.copied())
     }
 
-    fn set(&mut self, page: u64, way: Way, sum: u64) {
+    fn set(&mut self, page: u64, method: CheckMethod, sum: u64) {
         let at = page as usize;
-        if self.ways.len() <= at {
-            self.ways.resize(at + 1, Way::Unknown);
+        if self.methods.len() <= at {
+            self.methods.resize(at + 1, CheckMethod::Unknown);
             self.sums.resize(at + 1, 0);
         }
-        (self.ways[at], self.sums[at]) = (way, sum);
+        (self.methods[at], self.sums[at]) = (method, sum);
     }
 
     /// Returns the number of a kind of tree. A file has only a few kinds.
-    fn number_of(&mut self, tree: Tree) -> Option<u8> {
+    fn number_of(&mut self, tree: TreeLayout) -> Option<u8> {
         let found = self.trees.iter().position(|known| *known == tree);
         let number = u8::try_from(found.unwrap_or(self.trees.len())).ok()?;
         if found.is_none() {
@@ -288,11 +295,12 @@ fn damaged(offset: u64) -> io::Error {
 }
 
 /// Returns the catalogs' roots from a header, or None if it is damaged.
-fn roots(header: &[u8]) -> Option<Vec<Child>> {
+fn roots(header: &[u8]) -> Option<Vec<PageRef>> {
     let geometry = [12, 16, 20].map(|at| u32_at(header, at));
     if geometry != GEOMETRY.map(Some) {
         return None;
     }
+
     let flags = *header.get(MAGIC.len())?;
     let chosen = usize::from(flags & SECOND_SLOT);
     let fields = slot(header, chosen)?;
@@ -308,10 +316,12 @@ fn roots(header: &[u8]) -> Option<Vec<Child>> {
     if flags & NOT_CLOSED == 0 && is_newer {
         return None;
     }
+
     let mut roots = Vec::new();
     for (flag_at, root_at, is_internal) in CATALOGS {
         if fields[flag_at] != 0 {
-            let tree = Tree { key_bytes: None, value_bytes: None, is_catalog: true, is_internal };
+            let tree =
+                TreeLayout { key_bytes: None, value_bytes: None, is_catalog: true, is_internal };
             roots.push(root(fields, root_at, tree)?);
         }
     }
@@ -327,23 +337,23 @@ fn slot(header: &[u8], number: usize) -> Option<&[u8]> {
 
 /// Reads a tree's root from a header or a catalog: page number, checksum, and a
 /// length that is not needed here.
-fn root(bytes: &[u8], at: usize, tree: Tree) -> Option<Child> {
+fn root(bytes: &[u8], at: usize, tree: TreeLayout) -> Option<PageRef> {
     Some(child(u64_at(bytes, at)?, u64_at(bytes, at + 8)?, tree))
 }
 
 /// Finds the page with this page number of redb. The lowest 20 bits are its place in a region, the
 /// next 20 are the region, and the highest 5 are its size, as a power of two of the smallest.
-fn child(number: u64, sum: u64, tree: Tree) -> Child {
+fn child(number: u64, sum: u64, tree: TreeLayout) -> PageRef {
     let order = number >> 59;
     let within = number & ((REGION_PAGES - 1) >> order);
     let region = (number >> 20) & (REGION_PAGES - 1);
     // The header is a page of its own before the first region.
     let page = 1 + region * REGION_PAGES + (within << order);
-    Child { page, length: PAGE_BYTES << order, sum, tree }
+    PageRef { page, length: PAGE_BYTES << order, sum, tree }
 }
 
 /// Returns the bytes of a page that redb's checksum covers, or None if its lengths make no sense.
-fn checked_part(page: &[u8], tree: Tree) -> Option<&[u8]> {
+fn checked_part(page: &[u8], tree: TreeLayout) -> Option<&[u8]> {
     let count = count_of(page)?;
     let end = match *page.first()? {
         LEAF => value_ends(page, count, tree)?.1,
@@ -366,7 +376,7 @@ fn count_of(page: &[u8]) -> Option<usize> {
 }
 
 /// Returns where the values of a leaf begin and end.
-fn value_ends(page: &[u8], count: usize, tree: Tree) -> Option<(usize, usize)> {
+fn value_ends(page: &[u8], count: usize, tree: TreeLayout) -> Option<(usize, usize)> {
     let key_ends = if tree.key_bytes.is_none() { 4 * count } else { 0 };
     let value_ends = if tree.value_bytes.is_none() { 4 * count } else { 0 };
     let begin = match tree.key_bytes {
@@ -382,10 +392,11 @@ fn value_ends(page: &[u8], count: usize, tree: Tree) -> Option<(usize, usize)> {
 
 /// Returns the keys and values of a damaged page, if it is still a leaf of one of our tables whose
 /// rows can be told apart and whose keys are in order.
-fn rows_of(page: &[u8], tree: Tree) -> Option<Vec<(&[u8], &[u8])>> {
-    let is_of_rows =
-        tree == Tree { key_bytes: None, value_bytes: None, is_catalog: false, is_internal: false };
-    let count = count_of(page).filter(|_| is_of_rows && page[0] == LEAF)?;
+fn rows_of(page: &[u8], tree: TreeLayout) -> Option<Vec<(&[u8], &[u8])>> {
+    let is_user_table = tree
+        == TreeLayout { key_bytes: None, value_bytes: None, is_catalog: false, is_internal: false };
+    let count = count_of(page).filter(|_| is_user_table && page[0] == LEAF)?;
+
     // The ends of all keys come first, then those of all values. The bytes follow in the same
     // order.
     let (mut begin, mut parts) = (4 + 8 * count, Vec::new());
@@ -394,13 +405,14 @@ fn rows_of(page: &[u8], tree: Tree) -> Option<Vec<(&[u8], &[u8])>> {
         begin += part.len();
         parts.push(part);
     }
+
     let (keys, values) = parts.split_at(count);
     let is_in_order = keys.is_sorted_by(|before, after| before < after);
     is_in_order.then(|| keys.iter().copied().zip(values.iter().copied()).collect())
 }
 
 /// Returns the pages that a checked page names.
-fn children(page: &[u8], tree: Tree) -> Option<Vec<Child>> {
+fn children(page: &[u8], tree: TreeLayout) -> Option<Vec<PageRef>> {
     let count = count_of(page)?;
     if *page.first()? == BRANCH {
         let (sums_at, numbers_at) = (8, 8 + 16 * (count + 1));
@@ -409,9 +421,11 @@ fn children(page: &[u8], tree: Tree) -> Option<Vec<Child>> {
         });
         return below.collect();
     }
+
     if !tree.is_catalog {
         return Some(Vec::new());
     }
+
     let mut roots = Vec::new();
     let mut begin = value_ends(page, count, tree)?.0;
     for n in 0..count {
@@ -423,12 +437,16 @@ fn children(page: &[u8], tree: Tree) -> Option<Vec<Child>> {
 }
 
 /// Reads the root of a table from a catalog's row. `Some(None)` means that the table is empty.
-fn table_root(row: &[u8], is_internal: bool) -> Option<Option<Child>> {
+fn table_root(row: &[u8], is_internal: bool) -> Option<Option<PageRef>> {
     let fixed = |at: usize| {
         Some(if *row.get(at)? == 0 { None } else { Some(u32_at(row, at + 1)? as usize) })
     };
-    let tree =
-        Tree { key_bytes: fixed(42)?, value_bytes: fixed(47)?, is_catalog: false, is_internal };
+    let tree = TreeLayout {
+        key_bytes: fixed(42)?,
+        value_bytes: fixed(47)?,
+        is_catalog: false,
+        is_internal,
+    };
     if *row.get(9)? == 0 { Some(None) } else { root(row, 10, tree).map(Some) }
 }
 

@@ -7,9 +7,9 @@
 //! reads and writes, unreadable pages, a full or a missing disk. They can also flip bits, even on
 //! the medium below the page cache.
 //!
-//! A handle belongs to the life of the machine in which it called [`DiskIo::lock`], a file to
-//! the life in which it was opened. After a crash both only return errors. A handle that never
-//! locked (a test's own) keeps working.
+//! Each crash or kill begins a new *epoch*. A handle belongs to the epoch in which it called
+//! [`DiskIo::lock`], a file to the one in which it was opened. After that both only return errors.
+//! A handle that never locked (a test's own) keeps working.
 //!
 //! Deterministic: the same calls with the same seeds give the same disk.
 
@@ -40,29 +40,29 @@ fn zero_page() -> Page {
 /// A disk in memory. Clones share it.
 #[derive(Debug)]
 pub struct SimulatedDisk {
-    shared: Arc<Mutex<Shared>>,
-    /// The life in which this handle locked the disk, or [`UNBOUND`] if it has not.
-    life: AtomicU64,
+    shared: Arc<Mutex<SimulatedDiskState>>,
+    /// The epoch in which this handle locked the disk, or [`UNBOUND`] if it has not.
+    epoch: AtomicU64,
 }
 
 const UNBOUND: u64 = u64::MAX;
 
 impl Clone for SimulatedDisk {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), life: AtomicU64::new(UNBOUND) }
+        Self { shared: self.shared.clone(), epoch: AtomicU64::new(UNBOUND) }
     }
 }
 
 #[derive(Debug)]
-struct Shared {
-    files: BTreeMap<u64, Contents>,
+struct SimulatedDiskState {
+    files: BTreeMap<u64, FileContents>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
     next_file: u64,
     capacity: u64,
     faults: Faults,
-    /// The current life. Handles of earlier lives only return errors.
-    life: u64,
+    /// The current epoch. Handles of earlier ones only return errors.
+    epoch: u64,
     is_locked: bool,
     sync_count: u64,
     operations: u64,
@@ -94,7 +94,7 @@ pub struct Faults {
 }
 
 #[derive(Debug, Clone, Default)]
-struct Contents {
+struct FileContents {
     pages: BTreeMap<u64, Page>,
     length: u64,
     durable_pages: BTreeMap<u64, Page>,
@@ -104,7 +104,7 @@ struct Contents {
     reserved: BTreeSet<u64>,
 }
 
-impl Contents {
+impl FileContents {
     fn stored(&self) -> u64 {
         (self.pages.len() + self.reserved.len()) as u64 * PAGE_BYTES
     }
@@ -122,6 +122,7 @@ impl Contents {
                 let page = self.pages.entry(number).or_insert_with(zero_page);
                 Arc::make_mut(page)[at..at + count].copy_from_slice(&data[..count]);
             }
+
             self.reserved.remove(&number);
             self.dirty.insert(number);
             offset += count as u64;
@@ -176,6 +177,7 @@ impl Contents {
                 .filter(|(number, _)| **number >= end)
                 .map(|(number, page)| (*number, page.clone())),
         );
+
         for number in &self.dirty {
             match self.pages.get(number) {
                 Some(page) => pages.insert(*number, page.clone()),
@@ -185,18 +187,20 @@ impl Contents {
         self.pages = pages;
     }
 
-    fn crash(&mut self, coin: &mut Coin) {
+    fn crash(&mut self, random: &mut SplitMix64) {
         for number in std::mem::take(&mut self.dirty) {
-            if coin.toss() {
+            if random.toss() {
                 match self.pages.get(&number) {
                     Some(page) => self.durable_pages.insert(number, page.clone()),
                     None => self.durable_pages.remove(&number),
                 };
             }
         }
-        if coin.toss() {
+        if random.toss() {
             self.durable_length = self.length;
         }
+
+        // The file is now what survived. Lost pages keep their space, up to the file's end.
         let lost = self.pages.keys().filter(|number| !self.durable_pages.contains_key(number));
         self.reserved.extend(lost);
         self.pages = self.durable_pages.clone();
@@ -210,9 +214,9 @@ impl Contents {
 }
 
 /// SplitMix64, a small random generator that repeats from its seed.
-struct Coin(u64);
+struct SplitMix64(u64);
 
-impl Coin {
+impl SplitMix64 {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -225,33 +229,35 @@ impl Coin {
     }
 }
 
-impl Shared {
+impl SimulatedDiskState {
     fn crash(&mut self, seed: u64) {
-        let mut coin = Coin(seed);
+        let mut random = SplitMix64(seed);
         for contents in self.files.values_mut() {
-            contents.crash(&mut coin);
+            contents.crash(&mut random);
         }
+
         let changed: BTreeSet<String> =
             self.names.keys().chain(self.durable_names.keys()).cloned().collect();
         for name in changed {
             let (now, durable) =
                 (self.names.get(&name).copied(), self.durable_names.get(&name).copied());
-            if now != durable && coin.toss() {
+            if now != durable && random.toss() {
                 match now {
                     Some(file) => self.durable_names.insert(name, file),
                     None => self.durable_names.remove(&name),
                 };
             }
         }
+
         self.names = self.durable_names.clone();
-        self.life += 1;
+        self.epoch += 1;
         self.is_locked = false;
         self.faults = Faults::default();
         self.crash_at = None;
     }
 
     /// Counts an operation. If a crash is due, crashes instead of letting the operation begin.
-    fn begin_operation(&mut self, life: u64, trace: &[u64]) -> io::Result<()> {
+    fn begin_operation(&mut self, epoch: u64, trace: &[u64]) -> io::Result<()> {
         self.operations += 1;
         if let Some((at, seed)) = self.crash_at
             && self.operations >= at
@@ -259,22 +265,27 @@ impl Shared {
             self.crash(seed);
             return Err(crashed());
         }
-        if life != self.life && life != UNBOUND {
+        if epoch != self.epoch && epoch != UNBOUND {
             return Err(crashed());
         }
-        self.note(trace);
+        self.record_trace(trace);
         if self.is_gone { Err(io::ErrorKind::NotFound.into()) } else { Ok(()) }
     }
 
-    fn note(&mut self, trace: &[u64]) {
+    fn record_trace(&mut self, trace: &[u64]) {
         for word in trace {
-            self.trace = Coin(self.trace ^ word).next();
+            self.trace = SplitMix64(self.trace ^ word).next();
         }
     }
 
     /// Like `begin_operation`, for an operation on a name.
-    fn begin_naming(&mut self, handle: &SimulatedDisk, kind: u64, name: &str) -> io::Result<()> {
-        self.begin_operation(handle.life.load(Ordering::Relaxed), &[kind, hash(name.as_bytes())])
+    fn begin_directory_operation(
+        &mut self,
+        handle: &SimulatedDisk,
+        kind: u64,
+        name: &str,
+    ) -> io::Result<()> {
+        self.begin_operation(handle.epoch.load(Ordering::Relaxed), &[kind, hash(name.as_bytes())])
     }
 }
 
@@ -298,14 +309,14 @@ fn hash(bytes: &[u8]) -> u64 {
 impl SimulatedDisk {
     /// Creates an empty disk of `capacity` bytes.
     pub fn new(capacity: u64) -> Self {
-        let shared = Shared {
+        let shared = SimulatedDiskState {
             files: BTreeMap::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
             next_file: 0,
             capacity,
             faults: Faults::default(),
-            life: 0,
+            epoch: 0,
             is_locked: false,
             sync_count: 0,
             operations: 0,
@@ -314,7 +325,7 @@ impl SimulatedDisk {
             is_gone: false,
             trace: 0,
         };
-        Self { shared: Arc::new(Mutex::new(shared)), life: AtomicU64::new(UNBOUND) }
+        Self { shared: Arc::new(Mutex::new(shared)), epoch: AtomicU64::new(UNBOUND) }
     }
 
     /// Cuts the power. `seed` decides which unsynced changes survive. Open handles and files then
@@ -340,7 +351,7 @@ impl SimulatedDisk {
     /// return errors.
     pub fn kill(&self) {
         let mut shared = self.shared.lock();
-        shared.life += 1;
+        shared.epoch += 1;
         shared.is_locked = false;
     }
 
@@ -411,20 +422,20 @@ impl SimulatedDisk {
         self.shared.lock().is_gone = is_gone;
     }
 
-    /// Returns how many operations were begun.
-    pub fn operation_count(&self) -> u64 {
-        self.shared.lock().operations
-    }
-
     /// Returns a hash over all operations so far, with their places and bytes. Equal runs have
     /// equal hashes.
     pub fn trace_hash(&self) -> u64 {
         self.shared.lock().trace
     }
 
-    fn used(shared: &Shared) -> u64 {
+    fn used(shared: &SimulatedDiskState) -> u64 {
         // Every file has exactly one name, so none is counted twice.
-        shared.names.values().filter_map(|file| shared.files.get(file)).map(Contents::stored).sum()
+        shared
+            .names
+            .values()
+            .filter_map(|file| shared.files.get(file))
+            .map(FileContents::stored)
+            .sum()
     }
 }
 
@@ -435,13 +446,13 @@ impl DiskIo for SimulatedDisk {
 
     fn lock(&self) -> io::Result<bool> {
         let mut shared = self.shared.lock();
-        self.life.store(shared.life, Ordering::Relaxed);
+        self.epoch.store(shared.epoch, Ordering::Relaxed);
         Ok(!std::mem::replace(&mut shared.is_locked, true))
     }
 
     fn unlock(&self) -> io::Result<()> {
         let mut shared = self.shared.lock();
-        if self.life.load(Ordering::Relaxed) == shared.life {
+        if self.epoch.load(Ordering::Relaxed) == shared.epoch {
             shared.is_locked = false;
         }
         Ok(())
@@ -449,10 +460,11 @@ impl DiskIo for SimulatedDisk {
 
     fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn BlockFile>> {
         let mut shared = self.shared.lock();
-        shared.begin_naming(self, 1, name)?;
+        shared.begin_directory_operation(self, 1, name)?;
         if shared.faults.has_no_files {
             return Err(rustix::io::Errno::MFILE.into());
         }
+
         let existing = shared.names.get(name).copied();
         let file = match (existing, mode) {
             (Some(file), OpenMode::Fresh) => {
@@ -468,17 +480,18 @@ impl DiskIo for SimulatedDisk {
             (None, _) => {
                 let file = shared.next_file;
                 shared.next_file += 1;
-                shared.files.insert(file, Contents::default());
+                shared.files.insert(file, FileContents::default());
                 shared.names.insert(name.to_owned(), file);
                 file
             }
         };
-        Ok(Arc::new(SimulatedFile { shared: self.shared.clone(), file, life: shared.life }))
+
+        Ok(Arc::new(SimulatedFile { shared: self.shared.clone(), file, epoch: shared.epoch }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut shared = self.shared.lock();
-        shared.begin_naming(self, 2, to)?;
+        shared.begin_directory_operation(self, 2, to)?;
         let file = shared.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
         shared.names.insert(to.to_owned(), file);
         Ok(())
@@ -486,14 +499,14 @@ impl DiskIo for SimulatedDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut shared = self.shared.lock();
-        shared.begin_naming(self, 3, name)?;
+        shared.begin_directory_operation(self, 3, name)?;
         let removed = shared.names.remove(name);
         removed.map(|_| ()).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
         let mut shared = self.shared.lock();
-        shared.begin_naming(self, 4, "")?;
+        shared.begin_directory_operation(self, 4, "")?;
         if shared.faults.has_no_files {
             return Err(rustix::io::Errno::MFILE.into());
         }
@@ -502,7 +515,7 @@ impl DiskIo for SimulatedDisk {
 
     fn sync_names(&self) -> io::Result<()> {
         let mut shared = self.shared.lock();
-        shared.begin_naming(self, 5, "")?;
+        shared.begin_directory_operation(self, 5, "")?;
         shared.durable_names = shared.names.clone();
         Ok(())
     }
@@ -519,20 +532,20 @@ impl DiskIo for SimulatedDisk {
 
 #[derive(Debug)]
 struct SimulatedFile {
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<SimulatedDiskState>>,
     file: u64,
-    life: u64,
+    epoch: u64,
 }
 
 impl SimulatedFile {
     fn with<R>(
         &self,
         trace: &[u64],
-        act: impl FnOnce(&mut Contents, &mut Faults) -> io::Result<R>,
+        act: impl FnOnce(&mut FileContents, &mut Faults) -> io::Result<R>,
     ) -> io::Result<R> {
         let mut shared = self.shared.lock();
-        shared.begin_operation(self.life, &[self.file])?;
-        shared.note(trace);
+        shared.begin_operation(self.epoch, &[self.file])?;
+        shared.record_trace(trace);
         let mut faults = shared.faults;
         let contents = shared.files.entry(self.file).or_default();
         let done = act(contents, &mut faults);
@@ -540,7 +553,7 @@ impl SimulatedFile {
         done
     }
 
-    fn check_room(&self, pages: u64) -> io::Result<()> {
+    fn check_free_space(&self, pages: u64) -> io::Result<()> {
         let shared = self.shared.lock();
         if SimulatedDisk::used(&shared) + pages * PAGE_BYTES > shared.capacity {
             return Err(io::ErrorKind::StorageFull.into());
@@ -549,7 +562,7 @@ impl SimulatedFile {
     }
 
     /// Counts the pages of the range that have no space yet.
-    fn pages_lacking(&self, offset: u64, length: u64) -> io::Result<u64> {
+    fn unallocated_pages(&self, offset: u64, length: u64) -> io::Result<u64> {
         self.with(&[10, offset, length], |contents, _| {
             let pages = offset / PAGE_BYTES..(offset + length).div_ceil(PAGE_BYTES);
             Ok(pages
@@ -585,14 +598,16 @@ impl BlockFile for SimulatedFile {
         let pages = (self.file, offset / PAGE_BYTES)..(self.file, end.div_ceil(PAGE_BYTES));
         let is_unreadable =
             !shared.unreadable.is_empty() && shared.unreadable.range(pages).next().is_some();
-        shared.begin_operation(self.life, &[self.file])?;
-        shared.note(&[11, offset, out.len() as u64]);
+
+        shared.begin_operation(self.epoch, &[self.file])?;
+        shared.record_trace(&[11, offset, out.len() as u64]);
         if shared.faults.has_no_memory {
             return Err(rustix::io::Errno::NOMEM.into());
         }
         if is_unreadable || shared.faults.reads_fail {
             return Err(broken());
         }
+
         let contents = shared.files.entry(self.file).or_default();
         if contents.length < end {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -603,10 +618,11 @@ impl BlockFile for SimulatedFile {
 
     fn write_at(&self, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
         let total: usize = parts.iter().map(|part| part.len()).sum();
-        let lacking = self.pages_lacking(offset, total as u64)?;
+        let lacking = self.unallocated_pages(offset, total as u64)?;
         if lacking > 0 {
-            self.check_room(lacking)?;
+            self.check_free_space(lacking)?;
         }
+
         let bytes = parts.iter().fold(0u64, |sum, part| sum.rotate_left(1) ^ hash(part));
         let written = self.with(&[12, offset, bytes], |contents, faults| {
             if faults.writes_fail {
@@ -622,6 +638,7 @@ impl BlockFile for SimulatedFile {
             }
             Ok(())
         });
+
         let mut shared = self.shared.lock();
         if written.is_ok() && !shared.unreadable.is_empty() {
             // A disk replaces a bad sector when it is written.
@@ -632,7 +649,7 @@ impl BlockFile for SimulatedFile {
     }
 
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
-        self.check_room(self.pages_lacking(offset, length)?)?;
+        self.check_free_space(self.unallocated_pages(offset, length)?)?;
         self.with(&[13, offset, length], |contents, _| {
             contents.reserve(offset, length);
             contents.length = contents.length.max(offset + length);
@@ -641,9 +658,9 @@ impl BlockFile for SimulatedFile {
     }
 
     fn reserve(&self, offset: u64, length: u64) -> io::Result<()> {
-        let lacking = self.pages_lacking(offset, length)?;
+        let lacking = self.unallocated_pages(offset, length)?;
         if lacking > 0 {
-            self.check_room(lacking)?;
+            self.check_free_space(lacking)?;
         }
         self.with(&[19, offset, length], |contents, faults| {
             if faults.has_no_room {
@@ -712,6 +729,7 @@ impl BlockFile for SimulatedFile {
                 contents.pages.remove(&number);
                 contents.dirty.insert(number);
             }
+
             // Bytes that are cut off must read as zeros when the file grows again.
             let kept = (length % PAGE_BYTES) as usize;
             if kept > 0
@@ -736,10 +754,12 @@ mod tests {
         file.write_at(0, &[&[1; 8192]]).unwrap();
         file.sync_data().unwrap();
         file.write_at(4096, &[&[2; 10]]).unwrap();
+
         disk.rot("file", 7, &[9]);
         assert_eq!(file.read_at(7, 1).unwrap(), [1]);
         file.drop_cached(u64::MAX).unwrap();
         assert_eq!(file.read_at(7, 1).unwrap(), [9]);
+
         disk.rot("file", 4103, &[9]);
         file.drop_cached(4096).unwrap();
         assert_eq!(
@@ -754,6 +774,7 @@ mod tests {
         let disk = SimulatedDisk::new(1 << 20);
         let file = disk.open("file", OpenMode::Fresh).unwrap();
         file.write_at(0, &[&[1; 10]]).unwrap();
+
         let memory = Faults { has_no_memory: true, ..Faults::default() };
         let reads = Faults { reads_fail: true, ..Faults::default() };
         for (faults, is_of_process) in [(memory, true), (reads, false)] {
@@ -764,6 +785,7 @@ mod tests {
                 assert_eq!(crate::disk::is_of_process(&error), is_of_process, "{error}");
             }
         }
+
         disk.set_faults(Faults::default());
         file.read_into(0, &mut [0; 10]).unwrap();
     }
@@ -775,11 +797,13 @@ mod tests {
         assert!(handle.lock().unwrap());
         let file = handle.open("file", OpenMode::Fresh).unwrap();
         file.write_at(0, &[&[1; 12288]]).unwrap();
+
         disk.make_unreadable("file", 5000, 1);
         assert!(file.read_at(0, 4097).is_err());
         assert_eq!(file.read_at(8192, 1).unwrap(), [1]);
         file.write_at(4096, &[&[3; 4096]]).unwrap();
         assert_eq!(file.read_at(0, 4097).unwrap()[4096], 3);
+
         disk.kill();
         assert!(handle.remove("file").is_err());
         assert!(handle.lock().unwrap());

@@ -33,7 +33,7 @@ fn spawn_boxed<T: Send + 'static>(
     let future: Pin<Box<dyn Future<Output = T> + Send>> =
         Box::pin(node::scope(Some(index), future));
     let task = tokio::spawn(future);
-    node::note(index, task.abort_handle());
+    node::register_task(index, task.abort_handle());
     task
 }
 
@@ -130,6 +130,7 @@ mod tests {
             let _ = runtime.block_on(async { spawn_vital(async { panic!("as it should") }).await });
             std::process::exit(0);
         }
+
         let name = "task::tests::a_panic_in_a_vital_task_ends_the_process";
         let this = std::env::current_exe().expect("the test has a file");
         let victim =

@@ -39,7 +39,7 @@ impl std::fmt::Display for Closed {
 impl std::error::Error for Closed {}
 
 #[derive(Debug)]
-struct Shared<T> {
+struct WatchState<T> {
     versioned: Mutex<Versioned<T>>,
     changed: Notify,
     senders: AtomicUsize,
@@ -53,12 +53,12 @@ struct Versioned<T> {
 
 /// Changes the value.
 #[derive(Debug)]
-pub struct Sender<T>(Arc<Shared<T>>);
+pub struct Sender<T>(Arc<WatchState<T>>);
 
 /// Reads the value and waits for changes.
 #[derive(Debug)]
 pub struct Receiver<T> {
-    shared: Arc<Shared<T>>,
+    shared: Arc<WatchState<T>>,
     /// The last version that counts as seen.
     seen: u64,
 }
@@ -66,7 +66,7 @@ pub struct Receiver<T> {
 impl<T> Sender<T> {
     /// Creates a value without receivers.
     pub fn new(value: T) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(WatchState {
             versioned: Mutex::new(Versioned { version: 0, value }),
             changed: Notify::new(),
             senders: AtomicUsize::new(1),
@@ -216,6 +216,7 @@ mod tests {
                 order.lock().push(number);
             }));
         }
+
         // The clock advances when no task has anything left to do.
         tokio::time::sleep(Duration::from_millis(1)).await;
         sender.send_replace(1);
@@ -224,6 +225,7 @@ mod tests {
         for task in tasks {
             task.await.unwrap();
         }
+
         assert_eq!(*order.lock(), (0..64).collect::<Vec<_>>());
     }
 

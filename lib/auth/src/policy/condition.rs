@@ -20,10 +20,10 @@ use base64::engine::general_purpose::STANDARD;
 use ipnet::IpNet;
 
 use super::error::PolicyError;
-use super::key::{Context, Key, Values};
-use super::pattern::{Pattern, Style};
-use super::value::{Value, parse_bool, parse_number, parse_time};
-use super::work::Work;
+use super::key::{ConditionKey, KeyValues, PolicyContext};
+use super::pattern::{MatchStyle, Pattern};
+use super::value::{ConditionValue, parse_bool, parse_number, parse_time};
+use super::work::WorkBudget;
 use crate::error::clip;
 
 /// Shortest prefixes of address ranges that still limit access, as on AWS. A policy with a shorter
@@ -35,11 +35,11 @@ const IPV6_PREFIX_MIN: u8 = 32;
 #[derive(Debug, Clone)]
 pub(super) struct Condition {
     /// The key whose values it tests.
-    pub(super) key: Key,
-    set: Option<Set>,
+    pub(super) key: ConditionKey,
+    set: Option<SetOperator>,
     if_exists: bool,
     is_negated: bool,
-    test: Test,
+    test: Comparison,
     pub(super) dependence: Dependence,
 }
 
@@ -53,7 +53,7 @@ pub(super) enum Dependence {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Set {
+enum SetOperator {
     Any,
     All,
 }
@@ -64,7 +64,7 @@ type Order = fn(Ordering) -> bool;
 /// What an operator compares, without the wanted values.
 #[derive(Debug, Clone, Copy)]
 enum Operator {
-    Text(Style),
+    Text(MatchStyle),
     Arn,
     Number(Order),
     Time(Order),
@@ -76,7 +76,7 @@ enum Operator {
 
 /// An operator with the wanted values.
 #[derive(Debug, Clone)]
-enum Test {
+enum Comparison {
     Text(Vec<Pattern>),
     /// The six parts of ARNs, which are compared one by one.
     Arn(Vec<Vec<Pattern>>),
@@ -100,8 +100,8 @@ impl Condition {
         let unknown = || PolicyError::new(format!("Invalid Condition type : {}", clip(operator)));
         let (set, name) = match operator.split_once(':') {
             None => (None, operator),
-            Some(("ForAnyValue", name)) => (Some(Set::Any), name),
-            Some(("ForAllValues", name)) => (Some(Set::All), name),
+            Some(("ForAnyValue", name)) => (Some(SetOperator::Any), name),
+            Some(("ForAllValues", name)) => (Some(SetOperator::All), name),
             Some(_) => return Err(unknown()),
         };
         let (name, if_exists) = match name.strip_suffix("IfExists") {
@@ -112,63 +112,71 @@ impl Condition {
         if matches!(kind, Operator::Null) && (set.is_some() || if_exists) {
             return Err(unknown());
         }
+
         let refuse = |message| PolicyError::new(message).with_detail(key);
-        let key = Key::parse(key).ok_or_else(|| refuse("Policy has an invalid condition key"))?;
+        let key = ConditionKey::parse(key)
+            .ok_or_else(|| refuse("Policy has an invalid condition key"))?;
         if key.has_many_values() && set.is_none() && !matches!(kind, Operator::Null) {
             return Err(refuse(
                 "A condition key with several values needs the operator ForAllValues or \
                  ForAnyValue",
             ));
         }
+
         let wanted: Vec<String> = wanted.iter().map(|text| key.canonical(text)).collect();
-        let test = Test::parse(kind, &wanted, has_variables).ok_or_else(|| match kind {
+        let test = Comparison::parse(kind, &wanted, has_variables).ok_or_else(|| match kind {
             Operator::Address => PolicyError::new("Invalid IP address in Conditions"),
             _ => PolicyError::new(format!("Invalid value in Conditions for operator {operator}")),
         })?;
 
-        let differs =
-            test.patterns().flat_map(Pattern::variables).chain([&key]).any(Key::differs_by_object);
+        let differs = test
+            .patterns()
+            .flat_map(Pattern::variables)
+            .chain([&key])
+            .any(ConditionKey::differs_by_object);
         let dependence = if differs { Dependence::Object } else { Dependence::Request };
         Ok(Self { key, set, if_exists, is_negated, test, dependence })
     }
 
-    /// Returns whether it cannot be judged yet. See [`Key::is_unknown`].
-    pub(super) fn is_unknown(&self, context: &Context<'_>) -> bool {
+    /// Returns whether it cannot be judged yet. See [`ConditionKey::is_unknown`].
+    pub(super) fn is_unknown(&self, context: &PolicyContext<'_>) -> bool {
         self.key.is_unknown(context)
             || self.test.patterns().flat_map(Pattern::variables).any(|key| key.is_unknown(context))
     }
 
     /// Returns whether the request fulfils it.
-    pub(super) fn holds(&self, context: &Context<'_>, work: &Work) -> bool {
+    pub(super) fn holds(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> bool {
         if work.is_exceeded() {
             return false;
         }
         let values = self.key.values(context);
         work.add(values.steps());
 
-        if let Test::Null(wanted) = &self.test {
-            return wanted.contains(&matches!(values, Values::Missing));
+        if let Comparison::Null(wanted) = &self.test {
+            return wanted.contains(&matches!(values, KeyValues::Missing));
         }
+
         let fulfils =
-            |value: &Value<'_>| self.test.matches(value, context, work) != self.is_negated;
-        let fulfils_in_set = |value: &Value<'_>| {
-            let is_empty = matches!(value, Value::Text(text) if text.is_empty());
+            |value: &ConditionValue<'_>| self.test.matches(value, context, work) != self.is_negated;
+        let fulfils_in_set = |value: &ConditionValue<'_>| {
+            let is_empty = matches!(value, ConditionValue::Text(text) if text.is_empty());
             match self.set {
-                Some(Set::All) => is_empty || fulfils(value),
-                Some(Set::Any) => !is_empty && fulfils(value),
+                Some(SetOperator::All) => is_empty || fulfils(value),
+                Some(SetOperator::Any) => !is_empty && fulfils(value),
                 None => fulfils(value),
             }
         };
+
         match (&values, self.set) {
-            (Values::Missing, Some(Set::All)) => true,
-            (Values::Missing, Some(Set::Any)) => self.if_exists,
-            (Values::Missing, None) => self.if_exists || self.is_negated,
-            (Values::One(value), _) => fulfils_in_set(value),
-            (Values::TagKeys(tags), Some(Set::All)) => {
-                tags.iter().all(|(key, _)| fulfils_in_set(&Value::of_text(key)))
+            (KeyValues::Missing, Some(SetOperator::All)) => true,
+            (KeyValues::Missing, Some(SetOperator::Any)) => self.if_exists,
+            (KeyValues::Missing, None) => self.if_exists || self.is_negated,
+            (KeyValues::One(value), _) => fulfils_in_set(value),
+            (KeyValues::TagKeys(tags), Some(SetOperator::All)) => {
+                tags.iter().all(|(key, _)| fulfils_in_set(&ConditionValue::of_text(key)))
             }
-            (Values::TagKeys(tags), Some(Set::Any) | None) => {
-                tags.iter().any(|(key, _)| fulfils_in_set(&Value::of_text(key)))
+            (KeyValues::TagKeys(tags), Some(SetOperator::Any) | None) => {
+                tags.iter().any(|(key, _)| fulfils_in_set(&ConditionValue::of_text(key)))
             }
         }
     }
@@ -177,7 +185,7 @@ impl Condition {
     /// networks.
     pub(super) fn fixes_origin(&self) -> bool {
         // `ForAllValues` and `...IfExists` are fulfilled without the key, too.
-        let needs_match = !self.is_negated && !self.if_exists && self.set != Some(Set::All);
+        let needs_match = !self.is_negated && !self.if_exists && self.set != Some(SetOperator::All);
         self.key.is_origin && needs_match && self.test.is_fixed()
     }
 
@@ -192,12 +200,12 @@ impl Operator {
     fn parse(name: &str) -> Option<(Self, bool)> {
         let (number, time) = (Self::Number, Self::Time);
         Some(match name {
-            "StringEquals" => (Self::Text(Style::Exact), false),
-            "StringNotEquals" => (Self::Text(Style::Exact), true),
-            "StringEqualsIgnoreCase" => (Self::Text(Style::IgnoringCase), false),
-            "StringNotEqualsIgnoreCase" => (Self::Text(Style::IgnoringCase), true),
-            "StringLike" => (Self::Text(Style::Wildcards), false),
-            "StringNotLike" => (Self::Text(Style::Wildcards), true),
+            "StringEquals" => (Self::Text(MatchStyle::Exact), false),
+            "StringNotEquals" => (Self::Text(MatchStyle::Exact), true),
+            "StringEqualsIgnoreCase" => (Self::Text(MatchStyle::IgnoringCase), false),
+            "StringNotEqualsIgnoreCase" => (Self::Text(MatchStyle::IgnoringCase), true),
+            "StringLike" => (Self::Text(MatchStyle::Wildcards), false),
+            "StringNotLike" => (Self::Text(MatchStyle::Wildcards), true),
             "ArnEquals" | "ArnLike" => (Self::Arn, false),
             "ArnNotEquals" | "ArnNotLike" => (Self::Arn, true),
             "NumericEquals" => (number(Ordering::is_eq), false),
@@ -222,11 +230,12 @@ impl Operator {
     }
 }
 
-impl Test {
+impl Comparison {
     fn parse(operator: Operator, wanted: &[String], has_variables: bool) -> Option<Self> {
         fn all<T>(wanted: &[String], parse: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
             wanted.iter().map(|text| parse(text)).collect()
         }
+
         Some(match operator {
             Operator::Text(style) => {
                 Self::Text(all(wanted, |text| Pattern::parse(text, style, has_variables))?)
@@ -241,7 +250,12 @@ impl Test {
         })
     }
 
-    fn matches(&self, value: &Value<'_>, context: &Context<'_>, work: &Work) -> bool {
+    fn matches(
+        &self,
+        value: &ConditionValue<'_>,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> bool {
         match self {
             Self::Text(patterns) => {
                 let text = value.text();
@@ -313,8 +327,9 @@ fn parse_arn(text: &str, has_variables: bool) -> Option<Vec<Pattern>> {
         }
         false
     });
+
     let arn: Vec<Pattern> = parts
-        .map(|part| Pattern::parse(part, Style::Wildcards, has_variables))
+        .map(|part| Pattern::parse(part, MatchStyle::Wildcards, has_variables))
         .collect::<Option<_>>()?;
     if arn.len() == ARN_PARTS { Some(arn) } else { None }
 }
@@ -353,7 +368,7 @@ mod tests {
         let listing = Listing { prefix, ..Listing::default() };
         let question = Question { listing, ..question(Action::ListBucket) };
         condition(operator, "s3:prefix", wanted)
-            .holds(&Context { question: &question, owner: None }, &Work::default())
+            .holds(&PolicyContext { question: &question, owner: None }, &WorkBudget::default())
     }
 
     /// Judges a condition on the keys of the tags that a request sets.
@@ -361,8 +376,9 @@ mod tests {
         let tags = tags.iter().map(|tag| ((*tag).to_owned(), String::new())).collect();
         let settings = KeySettings { tags, ..KeySettings::default() };
         let question = Question { settings: Some(&settings), ..question(Action::PutObject) };
-        let context = Context { question: &question, owner: None };
-        condition(operator, "s3:RequestObjectTagKeys", wanted).holds(&context, &Work::default())
+        let context = PolicyContext { question: &question, owner: None };
+        condition(operator, "s3:RequestObjectTagKeys", wanted)
+            .holds(&context, &WorkBudget::default())
     }
 
     #[test]
@@ -435,6 +451,7 @@ mod tests {
         ] {
             assert_eq!(holds(operator, &["1"], None), expected, "{operator}");
         }
+
         assert!(holds("Null", &["true"], None) && !holds("Null", &["false"], None));
     }
 
@@ -459,6 +476,7 @@ mod tests {
                 "{operator} {wanted:?} {tags:?}"
             );
         }
+
         // An empty text is no value for them.
         assert!(holds("ForAllValues:StringEquals", &["a"], Some("")));
         assert!(!holds("ForAnyValue:StringEquals", &[""], Some("")));
@@ -495,15 +513,16 @@ mod tests {
                 "{range} {address}"
             );
         }
+
         let client = question(Action::GetObject);
-        let context = Context { question: &client, owner: None };
+        let context = PolicyContext { question: &client, owner: None };
         assert!(
             condition("IpAddress", "aws:SourceIp", &["192.0.2.0/24"])
-                .holds(&context, &Work::default())
+                .holds(&context, &WorkBudget::default())
         );
         assert!(
             !condition("NotIpAddress", "aws:SourceIp", &["192.0.2.0/24"])
-                .holds(&context, &Work::default())
+                .holds(&context, &WorkBudget::default())
         );
     }
 

@@ -12,7 +12,7 @@
 
 use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKeyHolder, Permission, RetentionMode, WriteCondition};
 
-use super::value::Value;
+use super::value::ConditionValue;
 use crate::action::{Action, ActionSet};
 use crate::question::{Question, Requester};
 use crate::verified::Scheme;
@@ -123,7 +123,7 @@ const LISTS: [Action; 2] = [Action::ListBucket, Action::ListBucketVersions];
 
 /// What conditions are judged by.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Context<'a> {
+pub(crate) struct PolicyContext<'a> {
     /// The question.
     pub(crate) question: &'a Question<'a>,
     /// The canonical id of the bucket's owner.
@@ -132,8 +132,8 @@ pub(crate) struct Context<'a> {
 
 /// A condition key.
 #[derive(Debug, Clone)]
-pub(super) struct Key {
-    fact: Fact,
+pub(super) struct ConditionKey {
+    attribute: RequestAttribute,
     /// The actions that have the key.
     actions: ActionSet,
     /// Whether it tells where a request comes from.
@@ -142,7 +142,7 @@ pub(super) struct Key {
 
 /// What a key tells.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Fact {
+enum RequestAttribute {
     /// Something that no request has.
     Nothing,
     Address,
@@ -194,102 +194,124 @@ enum Fact {
 
 /// The values that a key has in a request.
 #[derive(Debug, Clone)]
-pub(super) enum Values<'a> {
+pub(super) enum KeyValues<'a> {
     Missing,
-    One(Value<'a>),
+    One(ConditionValue<'a>),
     /// The keys of these tags. There is at least one.
     TagKeys(&'a [(String, String)]),
 }
 
-impl Values<'_> {
+impl KeyValues<'_> {
     /// Returns the steps of work that it takes to decode them and to read them once.
     pub(super) fn steps(&self) -> usize {
         2 * match self {
-            Self::One(Value::Text(text)) => text.len(),
+            Self::One(ConditionValue::Text(text)) => text.len(),
             Self::TagKeys(tags) => tags.iter().map(|(key, _)| key.len()).sum(),
             Self::Missing | Self::One(_) => 0,
         }
     }
 }
 
-impl Key {
+impl ConditionKey {
     /// Finds the key with this name. Case does not matter.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let lower = name.to_ascii_lowercase();
-        let everywhere = |fact| (fact, ActionSet::default().complement());
-        let only =
-            |fact, actions: &[Action]| (fact, ActionSet::of(|action| actions.contains(&action)));
-        let (fact, actions) = match lower.as_str() {
-            "aws:currenttime" => everywhere(Fact::CurrentTime),
-            "aws:epochtime" => everywhere(Fact::EpochTime),
-            "aws:principalaccount" | "aws:userid" | "aws:username" => everywhere(Fact::UserId),
-            "aws:principalarn" => everywhere(Fact::UserArn),
-            "aws:principalisawsservice" | "aws:viaawsservice" => everywhere(Fact::IsService),
-            "aws:principalservicename" => everywhere(Fact::ServiceName),
-            "aws:principaltype" => everywhere(Fact::UserType),
-            "aws:referer" => everywhere(Fact::Referer),
-            "aws:resourceaccount" | "s3:resourceaccount" => everywhere(Fact::Owner),
-            "aws:securetransport" => everywhere(Fact::SecureTransport),
-            "aws:sourceaccount" => everywhere(Fact::SourceAccount),
-            "aws:sourcearn" => everywhere(Fact::SourceArn),
-            "aws:sourceip" => everywhere(Fact::Address),
-            "aws:useragent" => everywhere(Fact::UserAgent),
-            "s3:authtype" => everywhere(Fact::AuthType),
-            "s3:signatureage" => everywhere(Fact::SignatureAge),
-            "s3:signatureversion" => everywhere(Fact::SignatureVersion),
-            "s3:tlsversion" => everywhere(Fact::TlsVersion),
-            "s3:x-amz-content-sha256" => everywhere(Fact::PayloadHash),
-            "s3:delimiter" => only(Fact::Delimiter, &LISTS),
-            "s3:max-keys" => only(Fact::MaxKeys, &LISTS),
-            "s3:prefix" => only(Fact::Prefix, &LISTS),
-            "s3:versionid" => {
-                (Fact::VersionId, ActionSet::of(|action| action.name().contains("ObjectVersion")))
+        let everywhere = |attribute| (attribute, ActionSet::default().complement());
+        let only = |attribute, actions: &[Action]| {
+            (attribute, ActionSet::of(|action| actions.contains(&action)))
+        };
+
+        let (attribute, actions) = match lower.as_str() {
+            "aws:currenttime" => everywhere(RequestAttribute::CurrentTime),
+            "aws:epochtime" => everywhere(RequestAttribute::EpochTime),
+            "aws:principalaccount" | "aws:userid" | "aws:username" => {
+                everywhere(RequestAttribute::UserId)
             }
-            "s3:if-match" => only(Fact::IfMatch, &[Action::DeleteObject, Action::PutObject]),
-            "s3:if-none-match" => only(Fact::IfNoneMatch, &[Action::PutObject]),
+            "aws:principalarn" => everywhere(RequestAttribute::UserArn),
+            "aws:principalisawsservice" | "aws:viaawsservice" => {
+                everywhere(RequestAttribute::IsService)
+            }
+            "aws:principalservicename" => everywhere(RequestAttribute::ServiceName),
+            "aws:principaltype" => everywhere(RequestAttribute::UserType),
+            "aws:referer" => everywhere(RequestAttribute::Referer),
+            "aws:resourceaccount" | "s3:resourceaccount" => everywhere(RequestAttribute::Owner),
+            "aws:securetransport" => everywhere(RequestAttribute::SecureTransport),
+            "aws:sourceaccount" => everywhere(RequestAttribute::SourceAccount),
+            "aws:sourcearn" => everywhere(RequestAttribute::SourceArn),
+            "aws:sourceip" => everywhere(RequestAttribute::Address),
+            "aws:useragent" => everywhere(RequestAttribute::UserAgent),
+            "s3:authtype" => everywhere(RequestAttribute::AuthType),
+            "s3:signatureage" => everywhere(RequestAttribute::SignatureAge),
+            "s3:signatureversion" => everywhere(RequestAttribute::SignatureVersion),
+            "s3:tlsversion" => everywhere(RequestAttribute::TlsVersion),
+            "s3:x-amz-content-sha256" => everywhere(RequestAttribute::PayloadHash),
+            "s3:delimiter" => only(RequestAttribute::Delimiter, &LISTS),
+            "s3:max-keys" => only(RequestAttribute::MaxKeys, &LISTS),
+            "s3:prefix" => only(RequestAttribute::Prefix, &LISTS),
+            "s3:versionid" => (
+                RequestAttribute::VersionId,
+                ActionSet::of(|action| action.name().contains("ObjectVersion")),
+            ),
+            "s3:if-match" => {
+                only(RequestAttribute::IfMatch, &[Action::DeleteObject, Action::PutObject])
+            }
+            "s3:if-none-match" => only(RequestAttribute::IfNoneMatch, &[Action::PutObject]),
             "s3:object-lock-legal-hold" => {
-                only(Fact::LegalHold, &[Action::PutObject, Action::PutObjectLegalHold])
+                only(RequestAttribute::LegalHold, &[Action::PutObject, Action::PutObjectLegalHold])
             }
             "s3:object-lock-mode" => {
-                only(Fact::LockMode, &[Action::PutObject, Action::PutObjectRetention])
+                only(RequestAttribute::LockMode, &[Action::PutObject, Action::PutObjectRetention])
             }
-            "s3:object-lock-remaining-retention-days" => {
-                only(Fact::RetentionDays, &[Action::PutObject, Action::PutObjectRetention])
+            "s3:object-lock-remaining-retention-days" => only(
+                RequestAttribute::RetentionDays,
+                &[Action::PutObject, Action::PutObjectRetention],
+            ),
+            "s3:object-lock-retain-until-date" => only(
+                RequestAttribute::RetainUntil,
+                &[Action::PutObject, Action::PutObjectRetention],
+            ),
+            "s3:objectcreationoperation" => {
+                only(RequestAttribute::CreatesObject, &[Action::PutObject])
             }
-            "s3:object-lock-retain-until-date" => {
-                only(Fact::RetainUntil, &[Action::PutObject, Action::PutObjectRetention])
+            "s3:requestobjecttagkeys" => only(RequestAttribute::NewTagKeys, &SETS_TAGS),
+            "s3:x-amz-acl" => only(RequestAttribute::CannedAcl, &SETS_ACL),
+            "s3:x-amz-grant-full-control" => {
+                only(RequestAttribute::Grant(Permission::FullControl), &SETS_ACL)
             }
-            "s3:objectcreationoperation" => only(Fact::CreatesObject, &[Action::PutObject]),
-            "s3:requestobjecttagkeys" => only(Fact::NewTagKeys, &SETS_TAGS),
-            "s3:x-amz-acl" => only(Fact::CannedAcl, &SETS_ACL),
-            "s3:x-amz-grant-full-control" => only(Fact::Grant(Permission::FullControl), &SETS_ACL),
-            "s3:x-amz-grant-read" => only(Fact::Grant(Permission::Read), &SETS_ACL),
-            "s3:x-amz-grant-read-acp" => only(Fact::Grant(Permission::ReadAcp), &SETS_ACL),
-            "s3:x-amz-grant-write" => only(Fact::Grant(Permission::Write), &SETS_ACL),
-            "s3:x-amz-grant-write-acp" => only(Fact::Grant(Permission::WriteAcp), &SETS_ACL),
-            "s3:x-amz-storage-class" => only(Fact::StorageClass, &SETS_CLASS),
-            "s3:x-amz-copy-source" => only(Fact::CopySource, &WRITES),
-            "s3:x-amz-metadata-directive" => only(Fact::MetadataDirective, &WRITES),
-            "s3:x-amz-server-side-encryption" => only(Fact::Encryption, &WRITES),
-            "s3:x-amz-server-side-encryption-aws-kms-key-id" => only(Fact::EncryptionKey, &WRITES),
+            "s3:x-amz-grant-read" => only(RequestAttribute::Grant(Permission::Read), &SETS_ACL),
+            "s3:x-amz-grant-read-acp" => {
+                only(RequestAttribute::Grant(Permission::ReadAcp), &SETS_ACL)
+            }
+            "s3:x-amz-grant-write" => only(RequestAttribute::Grant(Permission::Write), &SETS_ACL),
+            "s3:x-amz-grant-write-acp" => {
+                only(RequestAttribute::Grant(Permission::WriteAcp), &SETS_ACL)
+            }
+            "s3:x-amz-storage-class" => only(RequestAttribute::StorageClass, &SETS_CLASS),
+            "s3:x-amz-copy-source" => only(RequestAttribute::CopySource, &WRITES),
+            "s3:x-amz-metadata-directive" => only(RequestAttribute::MetadataDirective, &WRITES),
+            "s3:x-amz-server-side-encryption" => only(RequestAttribute::Encryption, &WRITES),
+            "s3:x-amz-server-side-encryption-aws-kms-key-id" => {
+                only(RequestAttribute::EncryptionKey, &WRITES)
+            }
             "s3:x-amz-server-side-encryption-customer-algorithm" => {
-                only(Fact::CustomerAlgorithm, &WRITES)
+                only(RequestAttribute::CustomerAlgorithm, &WRITES)
             }
-            "s3:x-amz-website-redirect-location" => only(Fact::Redirect, &WRITES),
-            absent if ABSENT.contains(&absent) => everywhere(Fact::Nothing),
+            "s3:x-amz-website-redirect-location" => only(RequestAttribute::Redirect, &WRITES),
+            absent if ABSENT.contains(&absent) => everywhere(RequestAttribute::Nothing),
             _ => {
                 let (family, _) = lower.split_once('/')?;
                 let tag = name[family.len() + 1..].to_owned();
                 match family {
                     _ if tag.is_empty() => return None,
-                    "s3:existingobjecttag" => only(Fact::ObjectTag(tag), &TAGGED),
-                    "s3:requestobjecttag" => only(Fact::NewTag(tag), &SETS_TAGS),
-                    _ if ABSENT_TAGS.contains(&family) => everywhere(Fact::Nothing),
+                    "s3:existingobjecttag" => only(RequestAttribute::ObjectTag(tag), &TAGGED),
+                    "s3:requestobjecttag" => only(RequestAttribute::NewTag(tag), &SETS_TAGS),
+                    _ if ABSENT_TAGS.contains(&family) => everywhere(RequestAttribute::Nothing),
                     _ => return None,
                 }
             }
         };
-        Some(Self { fact, actions, is_origin: ORIGINS.contains(&lower.as_str()) })
+
+        Some(Self { attribute, actions, is_origin: ORIGINS.contains(&lower.as_str()) })
     }
 
     /// Returns whether requests for one of these actions can have the key.
@@ -299,49 +321,57 @@ impl Key {
 
     /// Returns whether a request can give it several values.
     pub(super) fn has_many_values(&self) -> bool {
-        self.fact == Fact::NewTagKeys
+        self.attribute == RequestAttribute::NewTagKeys
     }
 
     /// Returns whether the value comes from the object, or from what the request sets of it. A
     /// question may not say these yet.
-    pub(super) fn is_of_object(&self) -> bool {
-        self.is_of_existing_object() || self.is_of_settings()
+    pub(super) fn reads_object(&self) -> bool {
+        self.reads_existing_object() || self.reads_settings()
     }
 
     /// Returns whether the value can differ between the objects of one request.
     pub(super) fn differs_by_object(&self) -> bool {
-        self.is_of_object()
-            || matches!(self.fact, Fact::VersionId | Fact::IfMatch | Fact::IfNoneMatch)
+        self.reads_object()
+            || matches!(
+                self.attribute,
+                RequestAttribute::VersionId
+                    | RequestAttribute::IfMatch
+                    | RequestAttribute::IfNoneMatch
+            )
     }
 
-    fn is_of_existing_object(&self) -> bool {
-        matches!(self.fact, Fact::ObjectTag(_))
+    fn reads_existing_object(&self) -> bool {
+        matches!(self.attribute, RequestAttribute::ObjectTag(_))
     }
 
-    fn is_of_settings(&self) -> bool {
+    fn reads_settings(&self) -> bool {
         matches!(
-            self.fact,
-            Fact::NewTag(_)
-                | Fact::NewTagKeys
-                | Fact::LockMode
-                | Fact::RetainUntil
-                | Fact::RetentionDays
-                | Fact::LegalHold
+            self.attribute,
+            RequestAttribute::NewTag(_)
+                | RequestAttribute::NewTagKeys
+                | RequestAttribute::LockMode
+                | RequestAttribute::RetainUntil
+                | RequestAttribute::RetentionDays
+                | RequestAttribute::LegalHold
         )
     }
 
-    fn is_of_upload(&self) -> bool {
+    fn reads_upload(&self) -> bool {
         matches!(
-            self.fact,
-            Fact::StorageClass | Fact::Encryption | Fact::EncryptionKey | Fact::CustomerAlgorithm
+            self.attribute,
+            RequestAttribute::StorageClass
+                | RequestAttribute::Encryption
+                | RequestAttribute::EncryptionKey
+                | RequestAttribute::CustomerAlgorithm
         )
     }
 
     /// Returns a value of a policy in the one spelling that the key's values have in requests.
     pub(super) fn canonical(&self, wanted: &str) -> String {
-        match self.fact {
-            Fact::IfMatch => wanted.replace('"', ""),
-            Fact::Grant(_) => {
+        match self.attribute {
+            RequestAttribute::IfMatch => wanted.replace('"', ""),
+            RequestAttribute::Grant(_) => {
                 let bare = wanted.replace(['"', ' '], "");
                 let grantee = |text: &str| match text.split_once('=') {
                     Some((kind, name)) => {
@@ -361,147 +391,167 @@ impl Key {
     }
 
     /// Returns whether the question does not say yet what the value is.
-    pub(super) fn is_unknown(&self, context: &Context<'_>) -> bool {
-        let Context { question, .. } = context;
-        let is_missing = (question.object.is_none() && self.is_of_existing_object())
-            || (question.settings.is_none() && self.is_of_settings())
-            || (question.writing.is_upload_unknown && self.is_of_upload());
+    pub(super) fn is_unknown(&self, context: &PolicyContext<'_>) -> bool {
+        let PolicyContext { question, .. } = context;
+        let is_missing = (question.object.is_none() && self.reads_existing_object())
+            || (question.settings.is_none() && self.reads_settings())
+            || (question.writing.is_upload_unknown && self.reads_upload());
         is_missing && self.actions.contains(question.action)
     }
 
     /// Returns the values that the key has in the request.
-    pub(super) fn values<'a>(&self, context: &Context<'a>) -> Values<'a> {
-        let Context { question, owner } = *context;
+    pub(super) fn values<'a>(&self, context: &PolicyContext<'a>) -> KeyValues<'a> {
+        let PolicyContext { question, owner } = *context;
         if !self.actions.contains(question.action) {
-            return Values::Missing;
+            return KeyValues::Missing;
         }
-        if self.fact == Fact::NewTagKeys {
+
+        if self.attribute == RequestAttribute::NewTagKeys {
             return match question.settings {
-                Some(settings) if !settings.tags.is_empty() => Values::TagKeys(&settings.tags),
-                _ => Values::Missing,
+                Some(settings) if !settings.tags.is_empty() => KeyValues::TagKeys(&settings.tags),
+                _ => KeyValues::Missing,
             };
         }
         match self.value(question, owner) {
-            Some(value) => Values::One(value),
-            None => Values::Missing,
+            Some(value) => KeyValues::One(value),
+            None => KeyValues::Missing,
         }
     }
 
-    fn value<'a>(&self, question: &'a Question<'a>, owner: Option<&'a str>) -> Option<Value<'a>> {
+    fn value<'a>(
+        &self,
+        question: &'a Question<'a>,
+        owner: Option<&'a str>,
+    ) -> Option<ConditionValue<'a>> {
         let Question { conditions, writing, .. } = question;
         // A value that is no text still counts, or a client could make it unseen.
-        let text = |bytes: &'a [u8]| Value::Text(String::from_utf8_lossy(bytes));
+        let text = |bytes: &'a [u8]| ConditionValue::Text(String::from_utf8_lossy(bytes));
         let user_id = question.requester.user_id();
         let source = match question.requester {
             Requester::LogDelivery(source) => Some(source),
             Requester::Anonymous | Requester::User(_) => None,
         };
         let retention = question.settings.and_then(|settings| settings.retention);
-        let value = match &self.fact {
-            Fact::Nothing | Fact::NewTagKeys => return None,
+
+        let value = match &self.attribute {
+            RequestAttribute::Nothing | RequestAttribute::NewTagKeys => return None,
             // An IPv4 client of an IPv6 socket has a mapped address.
-            Fact::Address => Value::Address(conditions.address?.to_canonical()),
-            Fact::SecureTransport => Value::Bool(conditions.is_secure),
+            RequestAttribute::Address => {
+                ConditionValue::Address(conditions.address?.to_canonical())
+            }
+            RequestAttribute::SecureTransport => ConditionValue::Bool(conditions.is_secure),
             // No connection has an older version. The question does not say whether it has a newer
             // one.
-            Fact::TlsVersion if conditions.is_secure => Value::of_text("1.2"),
-            Fact::TlsVersion => return None,
-            Fact::CurrentTime => Value::Time(seconds(conditions.time_ms)),
-            Fact::EpochTime => Value::Number(seconds(conditions.time_ms) as f64),
-            Fact::Referer => text(conditions.referer?),
-            Fact::UserAgent => text(conditions.user_agent?),
-            Fact::IfMatch => match writing.condition? {
-                WriteCondition::IfMatch(etag) => Value::Text(etag.to_string().into()),
+            RequestAttribute::TlsVersion if conditions.is_secure => ConditionValue::of_text("1.2"),
+            RequestAttribute::TlsVersion => return None,
+            RequestAttribute::CurrentTime => ConditionValue::Time(seconds(conditions.time_ms)),
+            RequestAttribute::EpochTime => {
+                ConditionValue::Number(seconds(conditions.time_ms) as f64)
+            }
+            RequestAttribute::Referer => text(conditions.referer?),
+            RequestAttribute::UserAgent => text(conditions.user_agent?),
+            RequestAttribute::IfMatch => match writing.condition? {
+                WriteCondition::IfMatch(etag) => ConditionValue::Text(etag.to_string().into()),
                 WriteCondition::IfPresent
-                | WriteCondition::IfNoneMatch { must_exist: true, .. } => Value::of_text("*"),
+                | WriteCondition::IfNoneMatch { must_exist: true, .. } => {
+                    ConditionValue::of_text("*")
+                }
                 _ => return None,
             },
             // Policies demand this key so that nothing is overwritten. A list of ETags does not
             // promise that.
-            Fact::IfNoneMatch => match writing.condition? {
-                WriteCondition::IfAbsent => Value::of_text("*"),
+            RequestAttribute::IfNoneMatch => match writing.condition? {
+                WriteCondition::IfAbsent => ConditionValue::of_text("*"),
                 _ => return None,
             },
-            Fact::CannedAcl => Value::of_text(writing.canned_acl?),
-            Fact::Grant(wanted) => Value::of_text(
+            RequestAttribute::CannedAcl => ConditionValue::of_text(writing.canned_acl?),
+            RequestAttribute::Grant(wanted) => ConditionValue::of_text(
                 &writing.grants.iter().find(|(permission, _)| permission == wanted)?.1,
             ),
-            Fact::StorageClass => Value::of_text(writing.storage_class?.name()),
-            Fact::MetadataDirective => {
-                Value::of_text(if writing.replaces_metadata? { "REPLACE" } else { "COPY" })
+            RequestAttribute::StorageClass => {
+                ConditionValue::of_text(writing.storage_class?.name())
             }
-            Fact::Redirect => text(writing.redirect?),
-            Fact::Encryption => match writing.encryption? {
-                DataKeyHolder::Cluster => Value::of_text("AES256"),
-                DataKeyHolder::Named { .. } => Value::of_text("aws:kms"),
+            RequestAttribute::MetadataDirective => {
+                ConditionValue::of_text(if writing.replaces_metadata? { "REPLACE" } else { "COPY" })
+            }
+            RequestAttribute::Redirect => text(writing.redirect?),
+            RequestAttribute::Encryption => match writing.encryption? {
+                DataKeyHolder::Cluster => ConditionValue::of_text("AES256"),
+                DataKeyHolder::Named { .. } => ConditionValue::of_text("aws:kms"),
                 DataKeyHolder::Customer => return None,
             },
             // Naming the default key is the same as naming none.
-            Fact::EncryptionKey => match writing.encryption? {
+            RequestAttribute::EncryptionKey => match writing.encryption? {
                 DataKeyHolder::Named { key, .. } if key != CLUSTER_ENCRYPTION_KEY => {
-                    Value::of_text(key)
+                    ConditionValue::of_text(key)
                 }
                 _ => return None,
             },
-            Fact::CustomerAlgorithm => match writing.encryption? {
-                DataKeyHolder::Customer => Value::of_text("AES256"),
+            RequestAttribute::CustomerAlgorithm => match writing.encryption? {
+                DataKeyHolder::Customer => ConditionValue::of_text("AES256"),
                 _ => return None,
             },
-            Fact::UserId => Value::of_text(user_id?),
-            Fact::UserArn => {
+            RequestAttribute::UserId => ConditionValue::of_text(user_id?),
+            RequestAttribute::UserArn => {
                 let id = user_id?;
-                Value::Text(format!("arn:aws:iam::{id}:user/{id}").into())
+                ConditionValue::Text(format!("arn:aws:iam::{id}:user/{id}").into())
             }
-            Fact::UserType => Value::of_text(match question.requester {
+            RequestAttribute::UserType => ConditionValue::of_text(match question.requester {
                 Requester::Anonymous => "Anonymous",
                 Requester::User(_) => "User",
                 Requester::LogDelivery(_) => "Service",
             }),
-            Fact::IsService => Value::Bool(source.is_some()),
-            Fact::ServiceName => Value::of_text(question.requester.service()?),
-            Fact::SourceArn => Value::Text(format!("arn:aws:s3:::{}", source?.name).into()),
-            Fact::SourceAccount => Value::of_text(&source?.owner),
-            Fact::Owner => Value::of_text(owner?),
-            Fact::AuthType => Value::of_text(match conditions.signature?.scheme {
-                Scheme::HeaderV4 | Scheme::HeaderV2 => "REST-HEADER",
-                Scheme::QueryV4 | Scheme::QueryV2 => "REST-QUERY-STRING",
-                Scheme::FormV4 | Scheme::FormV2 => "POST",
-            }),
-            Fact::SignatureVersion => Value::of_text(match conditions.signature?.scheme {
-                Scheme::HeaderV4 | Scheme::QueryV4 | Scheme::FormV4 => "AWS4-HMAC-SHA256",
-                Scheme::HeaderV2 | Scheme::QueryV2 | Scheme::FormV2 => "AWS",
-            }),
-            Fact::SignatureAge => Value::Number(
+            RequestAttribute::IsService => ConditionValue::Bool(source.is_some()),
+            RequestAttribute::ServiceName => ConditionValue::of_text(question.requester.service()?),
+            RequestAttribute::SourceArn => {
+                ConditionValue::Text(format!("arn:aws:s3:::{}", source?.name).into())
+            }
+            RequestAttribute::SourceAccount => ConditionValue::of_text(&source?.owner),
+            RequestAttribute::Owner => ConditionValue::of_text(owner?),
+            RequestAttribute::AuthType => {
+                ConditionValue::of_text(match conditions.signature?.scheme {
+                    Scheme::HeaderV4 | Scheme::HeaderV2 => "REST-HEADER",
+                    Scheme::QueryV4 | Scheme::QueryV2 => "REST-QUERY-STRING",
+                    Scheme::FormV4 | Scheme::FormV2 => "POST",
+                })
+            }
+            RequestAttribute::SignatureVersion => {
+                ConditionValue::of_text(match conditions.signature?.scheme {
+                    Scheme::HeaderV4 | Scheme::QueryV4 | Scheme::FormV4 => "AWS4-HMAC-SHA256",
+                    Scheme::HeaderV2 | Scheme::QueryV2 | Scheme::FormV2 => "AWS",
+                })
+            }
+            RequestAttribute::SignatureAge => ConditionValue::Number(
                 conditions.time_ms.saturating_sub(conditions.signature?.signed_ms?) as f64,
             ),
-            Fact::PayloadHash => Value::of_text(conditions.payload?),
-            Fact::Prefix => Value::of_text(question.listing.prefix?),
-            Fact::Delimiter => Value::of_text(question.listing.delimiter?),
-            Fact::MaxKeys => {
-                Value::Number(question.listing.max_keys.unwrap_or(MAX_KEYS_DEFAULT).into())
+            RequestAttribute::PayloadHash => ConditionValue::of_text(conditions.payload?),
+            RequestAttribute::Prefix => ConditionValue::of_text(question.listing.prefix?),
+            RequestAttribute::Delimiter => ConditionValue::of_text(question.listing.delimiter?),
+            RequestAttribute::MaxKeys => {
+                ConditionValue::Number(question.listing.max_keys.unwrap_or(MAX_KEYS_DEFAULT).into())
             }
-            Fact::VersionId => Value::of_text(question.version_id?),
-            Fact::CopySource => {
+            RequestAttribute::VersionId => ConditionValue::of_text(question.version_id?),
+            RequestAttribute::CopySource => {
                 let (bucket, key) = writing.copy_source?;
-                Value::Text(format!("{bucket}/{key}").into())
+                ConditionValue::Text(format!("{bucket}/{key}").into())
             }
-            Fact::CreatesObject => Value::Bool(!writing.is_partial),
-            Fact::LockMode => Value::of_text(match retention?.mode {
+            RequestAttribute::CreatesObject => ConditionValue::Bool(!writing.is_partial),
+            RequestAttribute::LockMode => ConditionValue::of_text(match retention?.mode {
                 RetentionMode::Governance => "GOVERNANCE",
                 RetentionMode::Compliance => "COMPLIANCE",
             }),
-            Fact::RetainUntil => Value::Time(seconds(retention?.until_ms)),
+            RequestAttribute::RetainUntil => ConditionValue::Time(seconds(retention?.until_ms)),
             // Rounded up: a client that asks for 30 days does so a moment before the request
             // arrives.
-            Fact::RetentionDays => {
+            RequestAttribute::RetentionDays => {
                 let left_ms = retention?.until_ms.saturating_sub(conditions.time_ms);
-                Value::Number(left_ms.div_ceil(DAY_MS) as f64)
+                ConditionValue::Number(left_ms.div_ceil(DAY_MS) as f64)
             }
-            Fact::LegalHold => {
-                Value::of_text(if question.settings?.legal_hold? { "ON" } else { "OFF" })
+            RequestAttribute::LegalHold => {
+                ConditionValue::of_text(if question.settings?.legal_hold? { "ON" } else { "OFF" })
             }
-            Fact::NewTag(key) => tag(&question.settings?.tags, key)?,
-            Fact::ObjectTag(key) => tag(question.object?.tags, key)?,
+            RequestAttribute::NewTag(key) => tag(&question.settings?.tags, key)?,
+            RequestAttribute::ObjectTag(key) => tag(question.object?.tags, key)?,
         };
         Some(value)
     }
@@ -513,10 +563,10 @@ fn seconds(ms: u64) -> i64 {
 
 /// Returns the value of a tag. As in all names of condition keys, the case of the tag's key does
 /// not matter. If two tags differ only in that, the one with the same case counts.
-fn tag<'a>(tags: &'a [(String, String)], key: &str) -> Option<Value<'a>> {
+fn tag<'a>(tags: &'a [(String, String)], key: &str) -> Option<ConditionValue<'a>> {
     let exact = tags.iter().find(|(other, _)| other == key);
     let found = exact.or_else(|| tags.iter().find(|(other, _)| other.eq_ignore_ascii_case(key)));
-    found.map(|(_, value)| Value::of_text(value))
+    found.map(|(_, value)| ConditionValue::of_text(value))
 }
 
 #[cfg(test)]
@@ -525,11 +575,11 @@ mod tests {
     use crate::policy::testing::{context, question};
 
     /// Returns the value of a key as text, or its values with commas.
-    fn value(key: &str, context: &Context<'_>) -> Option<String> {
-        match Key::parse(key).unwrap_or_else(|| panic!("{key}")).values(context) {
-            Values::Missing => None,
-            Values::One(value) => Some(value.text().into_owned()),
-            Values::TagKeys(tags) => {
+    fn value(key: &str, context: &PolicyContext<'_>) -> Option<String> {
+        match ConditionKey::parse(key).unwrap_or_else(|| panic!("{key}")).values(context) {
+            KeyValues::Missing => None,
+            KeyValues::One(value) => Some(value.text().into_owned()),
+            KeyValues::TagKeys(tags) => {
                 Some(tags.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>().join(","))
             }
         }
@@ -607,7 +657,7 @@ mod tests {
     #[test]
     fn strangers_have_no_name() {
         let anonymous = Question { requester: Requester::Anonymous, ..question(Action::GetObject) };
-        let context = Context { question: &anonymous, owner: Some("owner") };
+        let context = PolicyContext { question: &anonymous, owner: Some("owner") };
         for key in ["aws:username", "aws:userid", "aws:PrincipalArn", "aws:PrincipalAccount"] {
             assert_eq!(value(key, &context), None, "{key}");
         }
@@ -619,8 +669,9 @@ mod tests {
         let known = question(Action::PutObjectTagging);
         let (object, settings) = ("s3:ExistingObjectTag/team", "s3:RequestObjectTagKeys");
         let is_unknown = |key: &str, question: &Question<'_>| {
-            Key::parse(key).unwrap().is_unknown(&Context { question, owner: None })
+            ConditionKey::parse(key).unwrap().is_unknown(&PolicyContext { question, owner: None })
         };
+
         assert!(!is_unknown(object, &known) && !is_unknown(settings, &known));
         assert!(is_unknown(object, &Question { object: None, ..known }));
         assert!(!is_unknown(settings, &Question { object: None, ..known }));
@@ -643,7 +694,7 @@ mod tests {
             "s3:ExistingObjectTag/",
             "s3:a/b",
         ] {
-            assert!(Key::parse(name).is_none(), "{name}");
+            assert!(ConditionKey::parse(name).is_none(), "{name}");
         }
     }
 }

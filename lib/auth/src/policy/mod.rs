@@ -28,10 +28,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use condition::Dependence;
 pub use error::PolicyError;
-pub(crate) use key::Context;
+pub(crate) use key::PolicyContext;
 pub(crate) use statement::Effect;
-use statement::{Match, Statement};
-use work::{Batch, Work};
+use statement::{ConditionMatch, Statement};
+use work::{BatchBudget, WorkBudget};
 
 /// A bucket policy.
 #[derive(Debug, Clone)]
@@ -40,12 +40,12 @@ pub struct Policy {
     statements: Arc<[Statement]>,
     is_public: bool,
     /// See [`Self::for_batch`].
-    batch: Option<Arc<Mutex<Batch>>>,
+    batch: Option<Arc<Mutex<BatchBudget>>>,
 }
 
 /// Whether a policy has a statement for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum PolicyMatch {
     /// The position of the first statement that applies.
     Statement(usize),
     /// None applies.
@@ -81,7 +81,7 @@ impl Policy {
     /// evaluated once, and all keys share a limit of work.
     #[must_use]
     pub fn for_batch(&self, keys: usize) -> Self {
-        Self { batch: Some(Arc::new(Mutex::new(Batch::new(keys)))), ..self.clone() }
+        Self { batch: Some(Arc::new(Mutex::new(BatchBudget::new(keys)))), ..self.clone() }
     }
 
     /// Returns whether the caller should let other tasks run before it asks about the next key of a
@@ -90,7 +90,7 @@ impl Policy {
         self.batch().is_some_and(|mut batch| batch.take_pause())
     }
 
-    fn batch(&self) -> Option<MutexGuard<'_, Batch>> {
+    fn batch(&self) -> Option<MutexGuard<'_, BatchBudget>> {
         self.batch.as_ref().map(|batch| batch.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -115,18 +115,19 @@ impl Policy {
     }
 
     /// Finds the first statement with this effect that applies to a request.
-    pub(crate) fn find(&self, effect: Effect, context: &Context<'_>) -> Found {
+    pub(crate) fn find(&self, effect: Effect, context: &PolicyContext<'_>) -> PolicyMatch {
         let mut batch = self.batch();
         if batch.as_ref().is_some_and(|batch| batch.is_exceeded()) {
-            return Found::TooCostly;
+            return PolicyMatch::TooCostly;
         }
 
-        let work = Work::default();
-        let mut found = Found::Nothing;
+        let work = WorkBudget::default();
+        let mut found = PolicyMatch::Nothing;
         for (position, statement) in self.statements.iter().enumerate() {
             if statement.effect != effect || !statement.is_about(context, &work) {
                 continue;
             }
+
             let evaluate = || statement.holds(Dependence::Request, context, &work);
             let common = match &mut batch {
                 Some(batch) => *batch
@@ -135,23 +136,23 @@ impl Policy {
                     .or_insert_with(evaluate),
                 None => evaluate(),
             };
-            if common == Match::No {
+            if common == ConditionMatch::No {
                 continue;
             }
             match (common, statement.holds(Dependence::Object, context, &work)) {
-                (_, Match::No) => {}
-                (Match::Yes, Match::Yes) => {
-                    found = Found::Statement(position);
+                (_, ConditionMatch::No) => {}
+                (ConditionMatch::Yes, ConditionMatch::Yes) => {
+                    found = PolicyMatch::Statement(position);
                     break;
                 }
-                _ => found = Found::Unknown,
+                _ => found = PolicyMatch::Unknown,
             }
         }
 
         if let Some(batch) = &mut batch {
             batch.add(&work);
         }
-        if work.is_exceeded() { Found::TooCostly } else { found }
+        if work.is_exceeded() { PolicyMatch::TooCostly } else { found }
     }
 }
 
@@ -163,7 +164,8 @@ mod tests {
     fn policy(statement: &str) -> Policy {
         let text = format!(
             r#"{{"Version":"2012-10-17","Statement":[
-                {{"Sid":"private","Effect":"Allow","Principal":{{"AWS":"friend"}},"Action":"s3:*","Resource":"arn:aws:s3:::bucket"}},
+                {{"Sid":"private","Effect":"Allow","Principal":{{"AWS":"friend"}},"Action":"s3:*",
+                "Resource":"arn:aws:s3:::bucket"}},
                 {{"Action":"s3:PutObject","Resource":"arn:aws:s3:::bucket/*",{statement}}}
             ]}}"#
         );
@@ -182,6 +184,7 @@ mod tests {
         ] {
             assert_eq!(policy(statement).is_public(), is_public, "{statement}");
         }
+
         for (condition, is_public) in [
             (r#""StringLike":{"aws:SourceVpc":"vpc-*"}"#, true),
             (r#""StringEquals":{"aws:SourceVpc":"vpc-91237329"}"#, false),
@@ -219,18 +222,24 @@ mod tests {
         assert_eq!(policy.users().collect::<Vec<_>>(), ["friend", "a", "b"]);
         assert_eq!((policy.sid(0), policy.sid(1), policy.sid(2)), (Some("private"), None, None));
     }
+
     #[test]
     fn damaged_documents_are_refused_or_work() {
-        let document = br#"{"Version":"2012-10-17","Statement":[{"Effect":"Deny","NotPrincipal":{"AWS":
-            "arn:aws:iam::a:user/a"},"Action":["s3:Get*","s3:ListBucket"],"Resource":["arn:aws:s3:::bucket",
+        let document = br#"{"Version":"2012-10-17","Statement":[{"Effect":"Deny",
+        "NotPrincipal":{"AWS":
+            "arn:aws:iam::a:user/a"},"Action":["s3:Get*","s3:ListBucket"],
+            "Resource":["arn:aws:s3:::bucket",
             "arn:aws:s3:::b*/${aws:username}*?x*"],"Condition":{"ForAnyValue:ArnLikeIfExists":
-            {"aws:PrincipalArn":"arn:aws:iam::${aws:userid, 'a'}:user/*"},"NotIpAddress":{"aws:SourceIp":
+            {"aws:PrincipalArn":"arn:aws:iam::${aws:userid, 'a'}:user/*"},
+            "NotIpAddress":{"aws:SourceIp":
             "10.0.0.0/8"},"DateLessThan":{"aws:CurrentTime":"2013-05-25"}}}]}"#;
+
         let context = testing::context(Action::ListBucket);
         let judge = |document: &[u8]| {
             Some(Policy::parse(document, "bucket").ok()?.find(Effect::Deny, &context))
         };
-        assert_eq!(judge(document), Some(Found::Statement(0)));
+        assert_eq!(judge(document), Some(PolicyMatch::Statement(0)));
+
         let mut verdicts = [0; 2];
         for at in 0..document.len() {
             for byte in *b"\"'{}[]:,/$*?9 \\\xc3" {
@@ -245,17 +254,19 @@ mod tests {
     /// Returns a policy that denies if the key is like one of the patterns.
     fn denying(key: &str, patterns: &[String]) -> Policy {
         let text = format!(
-            r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Deny","Principal":"*","Action":"s3:*",
-            "Resource":"arn:aws:s3:::bucket*","Condition":{{"StringLike":{{"{key}":{patterns:?}}}}}}}}}"#
+            r#"{{"Version":"2012-10-17","Statement":{{"Effect":"Deny","Principal":"*",
+            "Action":"s3:*",
+            "Resource":"arn:aws:s3:::bucket*",
+            "Condition":{{"StringLike":{{"{key}":{patterns:?}}}}}}}}}"#
         );
         Policy::parse(text.as_bytes(), "bucket").unwrap()
     }
 
     /// Evaluates a policy for a question with this text as its prefix and its version.
-    fn find_for(policy: &Policy, action: Action, text: &str) -> Found {
+    fn find_for(policy: &Policy, action: Action, text: &str) -> PolicyMatch {
         let mut question = testing::question(action);
         (question.listing.prefix, question.version_id) = (Some(text), Some(text));
-        policy.find(Effect::Deny, &Context { question: &question, owner: None })
+        policy.find(Effect::Deny, &PolicyContext { question: &question, owner: None })
     }
 
     #[test]
@@ -268,12 +279,12 @@ mod tests {
             let policy = denying(key, &vec![pattern.to_owned(); count]);
             assert_eq!(
                 find_for(&policy, Action::ListBucket, &"a".repeat(1024)),
-                Found::Nothing,
+                PolicyMatch::Nothing,
                 "{pattern}"
             );
             assert_eq!(
                 find_for(&policy, Action::ListBucket, &"a".repeat(30_000)),
-                Found::TooCostly,
+                PolicyMatch::TooCostly,
                 "{pattern}"
             );
         }
@@ -283,7 +294,10 @@ mod tests {
     fn a_batch_evaluates_common_conditions_once() {
         let policy = denying("s3:prefix", &[format!("*{}b*", "?".repeat(250))]).for_batch(64);
         for key in 0..64 {
-            assert_eq!(find_for(&policy, Action::ListBucket, &"a".repeat(32_000)), Found::Nothing);
+            assert_eq!(
+                find_for(&policy, Action::ListBucket, &"a".repeat(32_000)),
+                PolicyMatch::Nothing
+            );
             assert_eq!(policy.take_pause(), key == 0);
         }
     }
@@ -292,9 +306,9 @@ mod tests {
     fn the_keys_of_a_batch_have_their_own_answers_and_one_limit() {
         let policy = denying("s3:versionid", &vec!["*ab*".to_owned(); 256]).for_batch(8);
         let find = |version: &str| find_for(&policy, Action::DeleteObjectVersion, version);
-        assert_eq!([find("a"), find("ab")], [Found::Nothing, Found::Statement(0)]);
+        assert_eq!([find("a"), find("ab")], [PolicyMatch::Nothing, PolicyMatch::Statement(0)]);
 
         let found = [(); 6].map(|()| find(&"a".repeat(1800)));
-        assert_eq!((found[0], found[5]), (Found::Nothing, Found::TooCostly));
+        assert_eq!((found[0], found[5]), (PolicyMatch::Nothing, PolicyMatch::TooCostly));
     }
 }

@@ -12,8 +12,8 @@
 //! account, the name of the user and the user's unique id. So these are the same principal:
 //!
 //! ```text
-//!   {"CanonicalUser": "reports"}                          {"AWS": "reports"}
-//!   {"AWS": "arn:aws:iam::reports:root"}                  {"AWS": "arn:aws:iam::reports:user/reports"}
+//!   {"CanonicalUser": "reports"}               {"AWS": "reports"}
+//!   {"AWS": "arn:aws:iam::reports:root"}       {"AWS": "arn:aws:iam::reports:user/reports"}
 //!   {"AWS": "arn:aws:iam:::user/reports"}, as Ceph and MinIO write it
 //! ```
 //!
@@ -27,9 +27,9 @@ use std::sync::LazyLock;
 use super::condition::Condition;
 use super::error::PolicyError;
 use super::json::Json;
-use super::key::Key;
-use super::pattern::{Pattern, Style, like};
-use super::statement::{Effect, Element, Principal, Resource, Statement};
+use super::key::ConditionKey;
+use super::pattern::{MatchStyle, Pattern, like};
+use super::statement::{Effect, PolicyElement, Principal, Resource, Statement};
 use crate::action::{Action, ActionSet, CONTROL_ACTIONS, Scope};
 use crate::error::clip;
 
@@ -77,18 +77,21 @@ pub(super) fn parse(document: &[u8], bucket: &str) -> Result<Vec<Statement>, Pol
     if document.first() != Some(&b'{') {
         return Err(PolicyError::new("Policies must be valid JSON and the first byte must be '{'"));
     }
+
     let json: Json = serde_json::from_slice(document)
         .map_err(|_| PolicyError::new("This policy contains invalid Json"))?;
     if let Some(name) = json.repeated_name() {
         return Err(repeated(name));
     }
-    let policy = Object::of(&json, &["Version", "Id", "Statement"])?;
+
+    let policy = JsonObject::of(&json, &["Version", "Id", "Statement"])?;
     let has_variables = match policy.get("Version") {
         None => false,
         Some(Json::Text(version)) if version == "2008-10-17" => false,
         Some(Json::Text(version)) if version == "2012-10-17" => true,
         Some(_) => return Err(PolicyError::new("The policy must contain a valid version string")),
     };
+
     let statements = match policy.required("Statement")? {
         Json::List(statements) => statements.as_slice(),
         statement => std::slice::from_ref(statement),
@@ -98,6 +101,7 @@ pub(super) fn parse(document: &[u8], bucket: &str) -> Result<Vec<Statement>, Pol
     }
     let parse = |statement| parse_statement(statement, bucket, has_variables);
     let statements: Vec<Statement> = statements.iter().map(parse).collect::<Result<_, _>>()?;
+
     if statements.iter().map(Statement::passes).sum::<usize>() > PASSES_MAX {
         return Err(PolicyError::new(
             "The policy has too many variables, or patterns with text between two asterisks",
@@ -107,9 +111,9 @@ pub(super) fn parse(document: &[u8], bucket: &str) -> Result<Vec<Statement>, Pol
 }
 
 /// A JSON object whose names are known.
-struct Object<'a>(&'a [(String, Json)]);
+struct JsonObject<'a>(&'a [(String, Json)]);
 
-impl<'a> Object<'a> {
+impl<'a> JsonObject<'a> {
     fn of(json: &'a Json, names: &[&str]) -> Result<Self, PolicyError> {
         let Json::Object(elements) = json else { return Err(PolicyError::new(INVALID_SYNTAX)) };
         match elements.iter().find(|(name, _)| !names.contains(&name.as_str())) {
@@ -146,7 +150,7 @@ fn parse_statement(
     bucket: &str,
     has_variables: bool,
 ) -> Result<Statement, PolicyError> {
-    let object = Object::of(json, &FIELDS)?;
+    let object = JsonObject::of(json, &FIELDS)?;
     let sid = match object.get("Sid") {
         None => None,
         Some(Json::Text(sid)) => Some(sid.clone()),
@@ -160,11 +164,12 @@ fn parse_statement(
         }
         _ => return Err(PolicyError::new(INVALID_SYNTAX)),
     };
+
     let (principals, is_negated) = object.either("Principal", "NotPrincipal")?;
     if is_negated && effect == Effect::Allow {
         return Err(PolicyError::new("Allow with NotPrincipal is not allowed."));
     }
-    let principals = Element { is_negated, list: parse_principals(principals)? };
+    let principals = PolicyElement { is_negated, list: parse_principals(principals)? };
 
     let (actions, is_opposite) = object.either("Action", "NotAction")?;
     let actions = actions.texts().ok_or_else(|| PolicyError::new("Policy has invalid action"))?;
@@ -176,7 +181,7 @@ fn parse_statement(
             .ok_or_else(|| PolicyError::new("Policy has invalid resource").with_detail(text))
     };
     let resources =
-        Element { is_negated, list: paths.iter().map(parse).collect::<Result<_, _>>()? };
+        PolicyElement { is_negated, list: paths.iter().map(parse).collect::<Result<_, _>>()? };
 
     let conditions = match object.get("Condition") {
         Some(conditions) => parse_conditions(conditions, has_variables)?,
@@ -192,6 +197,7 @@ fn parse_statement(
         Scope::Bucket => has_bucket,
         Scope::Object => has_objects,
     });
+
     let mut set = ActionSet::default();
     for text in actions {
         let named = parse_action(text)
@@ -211,6 +217,7 @@ fn parse_statement(
             return Err(PolicyError::new(message).with_detail(text));
         }
     }
+
     let actions = if is_opposite { set.complement() } else { set };
     Ok(Statement { sid, effect, principals, actions, resources, conditions })
 }
@@ -233,8 +240,8 @@ fn parse_action(text: &str) -> Option<ActionSet> {
 fn parse_resource(text: &str, bucket: &str, has_variables: bool) -> Option<Resource> {
     let path = text.strip_prefix(ARN)?;
     let pattern = |text| {
-        let pattern = Pattern::parse(text, Style::Wildcards, has_variables)?;
-        if pattern.variables().any(Key::is_of_object) { None } else { Some(pattern) }
+        let pattern = Pattern::parse(text, MatchStyle::Wildcards, has_variables)?;
+        if pattern.variables().any(ConditionKey::reads_object) { None } else { Some(pattern) }
     };
     match path.split_once('/') {
         None if path == bucket => Some(Resource::Bucket),
@@ -253,6 +260,7 @@ fn parse_principals(json: &Json) -> Result<Vec<Principal>, PolicyError> {
         Json::Object(kinds) if !kinds.is_empty() => kinds,
         _ => return Err(PolicyError::new("Missing required field Principal cannot be empty!")),
     };
+
     let mut principals = Vec::new();
     for (kind, names) in kinds {
         let names = names.texts().ok_or_else(|| PolicyError::no_such_principal(kind))?;
@@ -330,11 +338,15 @@ mod tests {
     #[test]
     fn documents_that_aws_accepts_are_accepted() {
         for document in [
-            r#"{"Statement":{"Effect":"Deny","Principal":"*","Action":"*","Resource":"arn:aws:s3:::bucket"}}"#,
-            r#"{"Version":"2008-10-17","Id":"x","Statement":[{"Sid":"Any text, with blanks","Effect":"Deny","NotPrincipal":{"AWS":"u"},"NotAction":"s3:Get*","NotResource":["arn:aws:s3:::bucket"]}]}"#,
+            r#"{"Statement":{"Effect":"Deny","Principal":"*","Action":"*",
+            "Resource":"arn:aws:s3:::bucket"}}"#,
+            r#"{"Version":"2008-10-17","Id":"x","Statement":[{"Sid":"Any text, with blanks",
+            "Effect":"Deny","NotPrincipal":{"AWS":"u"},"NotAction":"s3:Get*",
+            "NotResource":["arn:aws:s3:::bucket"]}]}"#,
             &statement(""),
             &statement(
-                r#""Principal":{"AWS":["*","a"],"CanonicalUser":"b","Service":"logging.s3.amazonaws.com"}"#,
+                r#""Principal":{"AWS":["*","a"],"CanonicalUser":"b",
+                "Service":"logging.s3.amazonaws.com"}"#,
             ),
             &statement(r#""Action":["s3:getobject","s3:Put*"]"#),
             &statement(
@@ -346,7 +358,8 @@ mod tests {
             &statement(r#""Resource":"arn:aws:s3:::buck*""#),
             &statement(r#""Resource":"arn:aws:s3:::bucket/${aws:username}/*""#),
             &statement(
-                r#""Condition":{"Bool":{"aws:SecureTransport":false},"NumericLessThan":{"aws:EpochTime":1e9}}"#,
+                r#""Condition":{"Bool":{"aws:SecureTransport":false},
+                "NumericLessThan":{"aws:EpochTime":1e9}}"#,
             ),
         ] {
             assert_eq!(refusal(document), None, "{document}");
@@ -359,6 +372,7 @@ mod tests {
         const NO_RESOURCE: &str = "Action does not apply to any resource(s) in statement";
         const NO_CONDITION: &str =
             "Conditions do not apply to combination of actions and resources in statement";
+
         for (document, message) in [
             ("", NOT_JSON),
             ("random", NOT_JSON),
@@ -427,7 +441,8 @@ mod tests {
             (&statement(r#""Condition":{"StringEquals":{"s3:prefix":"a"}}"#), NO_CONDITION),
             (
                 &statement(
-                    r#""Action":["s3:PutObject","s3:GetObject"],"Condition":{"Null":{"s3:x-amz-acl":true}}"#,
+                    r#""Action":["s3:PutObject","s3:GetObject"],
+                    "Condition":{"Null":{"s3:x-amz-acl":true}}"#,
                 ),
                 NO_CONDITION,
             ),
@@ -465,10 +480,12 @@ mod tests {
             refusal(&statement(&format!(r#""Sid":"{}""#, "x".repeat(fill + 1)))).unwrap(),
             "Normalized policy document exceeds the maximum allowed size"
         );
+
         let slow = |passes: usize| {
             statement(&format!(r#""Resource":"arn:aws:s3:::bucket/*?{}*""#, "a".repeat(passes - 2)))
         };
         assert_eq!(refusal(&slow(PASSES_MAX)), None);
+
         let variables = |count| {
             let values = vec![r#""${aws:username}""#; count].join(",");
             statement(&format!(r#""Condition":{{"StringEquals":{{"aws:referer":[{values}]}}}}"#))

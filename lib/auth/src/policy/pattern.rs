@@ -15,8 +15,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::key::{Context, Key, Values};
-use super::work::Work;
+use super::key::{ConditionKey, KeyValues, PolicyContext};
+use super::work::WorkBudget;
 
 /// Assumed length of a variable's value, in characters. It is more than a policy may have passes,
 /// so no variable stands between two asterisks together with a question mark.
@@ -29,7 +29,7 @@ const SHIFT_AND_STEPS: usize = 12;
 
 /// How a pattern is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Style {
+pub(super) enum MatchStyle {
     /// Character by character.
     Exact,
     /// Like `Exact`, but `a` equals `A`. This is so only for ASCII letters, because letters of
@@ -42,37 +42,37 @@ pub(super) enum Style {
 /// A text in a policy.
 #[derive(Debug, Clone)]
 pub(super) struct Pattern {
-    style: Style,
-    form: Form,
+    style: MatchStyle,
+    form: PatternForm,
 }
 
 #[derive(Debug, Clone)]
-enum Form {
+enum PatternForm {
     Fixed(Glob),
     /// Its variables are replaced for each question.
-    Template(Vec<Part>),
+    Template(Vec<PatternToken>),
 }
 
 /// A part of a pattern as it is written.
 #[derive(Debug, Clone)]
-enum Part {
+enum PatternToken {
     Text(String),
     /// `?`
     One,
     /// `*`
     Any,
     Variable {
-        key: Key,
+        key: ConditionKey,
         default: Option<String>,
     },
 }
 
 /// The parts between the asterisks. There is at least one.
 #[derive(Debug, Clone)]
-struct Glob(Vec<Segment>);
+struct Glob(Vec<GlobSegment>);
 
 #[derive(Debug, Clone)]
-enum Segment {
+enum GlobSegment {
     Text(String),
     /// With question marks, which are `None`. It is not empty.
     Holes(Vec<Option<char>>),
@@ -81,34 +81,39 @@ enum Segment {
 impl Pattern {
     /// Parses a text. Returns None if it has a variable without an end, an unknown one, or one with
     /// several values. Without `has_variables`, as in policies of 2008, `${` is plain text.
-    pub(super) fn parse(text: &str, style: Style, has_variables: bool) -> Option<Self> {
+    pub(super) fn parse(text: &str, style: MatchStyle, has_variables: bool) -> Option<Self> {
         let parts = parse_parts(text, style, has_variables)?;
-        let has_variable = parts.iter().any(|part| matches!(part, Part::Variable { .. }));
+        let has_variable = parts.iter().any(|part| matches!(part, PatternToken::Variable { .. }));
         let form = if has_variable {
-            Form::Template(parts)
+            PatternForm::Template(parts)
         } else {
-            Form::Fixed(Glob::of(&parts, usize::MAX, |_| None)?)
+            PatternForm::Fixed(Glob::of(&parts, usize::MAX, |_| None)?)
         };
         Some(Self { style, form })
     }
 
     /// Returns whether the text matches. A variable without a value matches nothing.
-    pub(super) fn matches(&self, text: &str, context: &Context<'_>, work: &Work) -> bool {
+    pub(super) fn matches(
+        &self,
+        text: &str,
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> bool {
         work.add(START_STEPS);
         if work.is_exceeded() {
             return false;
         }
 
         match &self.form {
-            Form::Fixed(glob) => glob.matches(text, self.style, work),
-            Form::Template(parts) => {
+            PatternForm::Fixed(glob) => glob.matches(text, self.style, work),
+            PatternForm::Template(parts) => {
                 work.add(START_STEPS * parts.len());
-                let value = |key: &Key| {
+                let value = |key: &ConditionKey| {
                     let values = key.values(context);
                     work.add(values.steps());
                     match values {
-                        Values::One(value) => Some(Cow::Owned(value.text().into_owned())),
-                        Values::Missing | Values::TagKeys(_) => None,
+                        KeyValues::One(value) => Some(Cow::Owned(value.text().into_owned())),
+                        KeyValues::Missing | KeyValues::TagKeys(_) => None,
                     }
                 };
                 // What is longer than the text cannot match it.
@@ -120,27 +125,28 @@ impl Pattern {
 
     /// Returns whether it matches only one text, whatever the request is.
     pub(super) fn is_fixed(&self) -> bool {
-        matches!(&self.form, Form::Fixed(Glob(segments)) if matches!(segments.as_slice(), [Segment::Text(_)]))
+        let PatternForm::Fixed(Glob(segments)) = &self.form else { return false };
+        matches!(segments.as_slice(), [GlobSegment::Text(_)])
     }
 
     /// Returns the keys of its variables.
-    pub(super) fn variables(&self) -> impl Iterator<Item = &Key> {
+    pub(super) fn variables(&self) -> impl Iterator<Item = &ConditionKey> {
         let parts = match &self.form {
-            Form::Fixed(_) => [].as_slice(),
-            Form::Template(parts) => parts,
+            PatternForm::Fixed(_) => [].as_slice(),
+            PatternForm::Template(parts) => parts,
         };
         parts.iter().filter_map(|part| match part {
-            Part::Variable { key, .. } => Some(key),
-            Part::Text(_) | Part::One | Part::Any => None,
+            PatternToken::Variable { key, .. } => Some(key),
+            PatternToken::Text(_) | PatternToken::One | PatternToken::Any => None,
         })
     }
 
     /// Returns how often a match may pass over the text.
     pub(super) fn passes(&self) -> usize {
         match &self.form {
-            Form::Fixed(glob) => glob.passes(),
-            Form::Template(parts) => {
-                let longest = |_: &Key| Some(Cow::Owned("x".repeat(VARIABLE_LENGTH)));
+            PatternForm::Fixed(glob) => glob.passes(),
+            PatternForm::Template(parts) => {
+                let longest = |_: &ConditionKey| Some(Cow::Owned("x".repeat(VARIABLE_LENGTH)));
                 let passes = Glob::of(parts, usize::MAX, longest).map_or(0, |glob| glob.passes());
                 // Their values are copied first, which together are no longer than the text.
                 passes + self.variables().count()
@@ -152,33 +158,35 @@ impl Pattern {
 /// Returns a function that tells whether a text matches a pattern with wildcards and without
 /// variables.
 pub(super) fn like(pattern: &str) -> impl Fn(&str) -> bool {
-    let parts = parse_parts(pattern, Style::Wildcards, false);
+    let parts = parse_parts(pattern, MatchStyle::Wildcards, false);
     let glob = parts.and_then(|parts| Glob::of(&parts, usize::MAX, |_| None));
     move |text| {
-        glob.as_ref().is_some_and(|glob| glob.matches(text, Style::Wildcards, &Work::default()))
+        glob.as_ref()
+            .is_some_and(|glob| glob.matches(text, MatchStyle::Wildcards, &WorkBudget::default()))
     }
 }
 
-fn parse_parts(text: &str, style: Style, has_variables: bool) -> Option<Vec<Part>> {
+fn parse_parts(text: &str, style: MatchStyle, has_variables: bool) -> Option<Vec<PatternToken>> {
     let mut parts = Vec::new();
     let mut rest = text;
     while let Some(first) = rest.chars().next() {
         if has_variables && let Some(variable) = rest.strip_prefix("${") {
             let (name, after) = variable.split_once('}')?;
             parts.push(match name {
-                "*" | "?" | "$" => Part::Text(name.to_owned()),
+                "*" | "?" | "$" => PatternToken::Text(name.to_owned()),
                 _ => variable_part(name)?,
             });
             rest = after;
             continue;
         }
+
         match (style, first) {
-            (Style::Wildcards, '*') if matches!(parts.last(), Some(Part::Any)) => {}
-            (Style::Wildcards, '*') => parts.push(Part::Any),
-            (Style::Wildcards, '?') => parts.push(Part::One),
+            (MatchStyle::Wildcards, '*') if matches!(parts.last(), Some(PatternToken::Any)) => {}
+            (MatchStyle::Wildcards, '*') => parts.push(PatternToken::Any),
+            (MatchStyle::Wildcards, '?') => parts.push(PatternToken::One),
             _ => match parts.last_mut() {
-                Some(Part::Text(text)) => text.push(first),
-                _ => parts.push(Part::Text(first.to_string())),
+                Some(PatternToken::Text(text)) => text.push(first),
+                _ => parts.push(PatternToken::Text(first.to_string())),
             },
         }
         rest = &rest[first.len_utf8()..];
@@ -187,7 +195,7 @@ fn parse_parts(text: &str, style: Style, has_variables: bool) -> Option<Vec<Part
 }
 
 /// Parses `aws:username` or `aws:username, 'default'`.
-fn variable_part(text: &str) -> Option<Part> {
+fn variable_part(text: &str) -> Option<PatternToken> {
     let (name, default) = match text.split_once(',') {
         Some((name, default)) => {
             let default = default.trim().strip_prefix('\'')?.strip_suffix('\'')?;
@@ -195,27 +203,28 @@ fn variable_part(text: &str) -> Option<Part> {
         }
         None => (text, None),
     };
-    let key = Key::parse(name.trim())?;
-    if key.has_many_values() { None } else { Some(Part::Variable { key, default }) }
+    let key = ConditionKey::parse(name.trim())?;
+    if key.has_many_values() { None } else { Some(PatternToken::Variable { key, default }) }
 }
 
 impl Glob {
     /// Replaces the variables in `parts` by their values. Returns None if one has neither a value
     /// nor a default, or if the values have more than `bytes_max` bytes together.
     fn of<'a>(
-        parts: &'a [Part],
+        parts: &'a [PatternToken],
         bytes_max: usize,
-        value: impl Fn(&Key) -> Option<Cow<'a, str>>,
+        value: impl Fn(&ConditionKey) -> Option<Cow<'a, str>>,
     ) -> Option<Self> {
         let mut bytes_left = bytes_max;
-        let mut segments = vec![Segment::Text(String::new())];
+        let mut segments = vec![GlobSegment::Text(String::new())];
+
         for part in parts {
             let last = segments.last_mut().expect("it begins with one");
             match part {
-                Part::Any => segments.push(Segment::Text(String::new())),
-                Part::One => last.push_hole(),
-                Part::Text(text) => last.push_text(text),
-                Part::Variable { key, default } => {
+                PatternToken::Any => segments.push(GlobSegment::Text(String::new())),
+                PatternToken::One => last.push_hole(),
+                PatternToken::Text(text) => last.push_text(text),
+                PatternToken::Variable { key, default } => {
                     let value = value(key).or(default.as_deref().map(Cow::Borrowed))?;
                     bytes_left = bytes_left.checked_sub(value.len())?;
                     last.push_text(&value);
@@ -228,15 +237,15 @@ impl Glob {
     fn passes(&self) -> usize {
         let [_, middle @ .., _] = self.0.as_slice() else { return 0 };
         let lengths = middle.iter().map(|segment| match segment {
-            Segment::Text(_) => 0,
-            Segment::Holes(characters) => characters.len(),
+            GlobSegment::Text(_) => 0,
+            GlobSegment::Holes(characters) => characters.len(),
         });
         if middle.is_empty() { 0 } else { 1 + lengths.sum::<usize>() }
     }
 
-    fn matches(&self, text: &str, style: Style, work: &Work) -> bool {
+    fn matches(&self, text: &str, style: MatchStyle, work: &WorkBudget) -> bool {
         let Some((first, others)) = self.0.split_first() else { return false };
-        if let (Style::IgnoringCase, Segment::Text(wanted)) = (style, first) {
+        if let (MatchStyle::IgnoringCase, GlobSegment::Text(wanted)) = (style, first) {
             return wanted.eq_ignore_ascii_case(text);
         }
         let Some((last, middle)) = others.split_last() else {
@@ -249,7 +258,7 @@ impl Glob {
     }
 }
 
-impl Segment {
+impl GlobSegment {
     fn push_text(&mut self, more: &str) {
         match self {
             Self::Text(text) => text.push_str(more),
@@ -295,7 +304,7 @@ impl Segment {
     }
 
     /// Returns what follows the first occurrence of this in a text.
-    fn after_first<'a>(&self, text: &'a str, work: &Work) -> Option<&'a str> {
+    fn after_first<'a>(&self, text: &'a str, work: &WorkBudget) -> Option<&'a str> {
         let (rest, length, steps_per_byte) = match self {
             Self::Text(wanted) => {
                 (text.find(wanted.as_str()).map(|at| &text[at + wanted.len()..]), wanted.len(), 1)
@@ -352,11 +361,11 @@ mod tests {
     use crate::action::Action;
     use crate::policy::testing::context;
 
-    fn matches(pattern: &str, style: Style, text: &str) -> bool {
+    fn matches(pattern: &str, style: MatchStyle, text: &str) -> bool {
         Pattern::parse(pattern, style, true).unwrap().matches(
             text,
             &context(Action::GetObject),
-            &Work::default(),
+            &WorkBudget::default(),
         )
     }
 
@@ -377,33 +386,44 @@ mod tests {
             ("${*}x${?}${$}", &["*x?$"], &["axb$", "${*}x"]),
         ] {
             for text in yes {
-                assert!(matches(pattern, Style::Wildcards, text), "{pattern:?} {text:?}");
+                assert!(matches(pattern, MatchStyle::Wildcards, text), "{pattern:?} {text:?}");
             }
             for text in no {
-                assert!(!matches(pattern, Style::Wildcards, text), "{pattern:?} {text:?}");
+                assert!(!matches(pattern, MatchStyle::Wildcards, text), "{pattern:?} {text:?}");
             }
         }
     }
 
     #[test]
     fn without_wildcards_an_asterisk_is_an_asterisk() {
-        assert!(matches("a*?", Style::Exact, "a*?") && !matches("a*?", Style::Exact, "abc"));
-        assert!(!matches("Abc", Style::Exact, "aBC") && matches("Abc", Style::IgnoringCase, "aBC"));
+        assert!(
+            matches("a*?", MatchStyle::Exact, "a*?") && !matches("a*?", MatchStyle::Exact, "abc")
+        );
+        assert!(
+            !matches("Abc", MatchStyle::Exact, "aBC")
+                && matches("Abc", MatchStyle::IgnoringCase, "aBC")
+        );
         // The Kelvin sign is a K in lower case.
-        assert!(!matches("\u{212a}", Style::IgnoringCase, "k"));
+        assert!(!matches("\u{212a}", MatchStyle::IgnoringCase, "k"));
     }
 
     #[test]
     fn variables_stand_for_values_of_the_request() {
         // The user of `context` has this id.
-        assert!(matches("home/${aws:username}/*", Style::Wildcards, "home/us*r/a"));
-        assert!(!matches("home/${aws:username}/*", Style::Wildcards, "home/user/a"));
-        assert!(matches("${AWS:UserName}", Style::IgnoringCase, "US*R"));
-        assert!(matches("${aws:PrincipalTag/team, 'all'}", Style::Exact, "all"));
-        assert!(matches("${aws:userid, 'all'}", Style::Exact, "us*r"));
-        assert!(!matches("*${aws:PrincipalTag/team}*", Style::Wildcards, "all"));
-        let old = Pattern::parse("${aws:username}", Style::Exact, false).unwrap();
-        assert!(old.matches("${aws:username}", &context(Action::GetObject), &Work::default()));
+        assert!(matches("home/${aws:username}/*", MatchStyle::Wildcards, "home/us*r/a"));
+        assert!(!matches("home/${aws:username}/*", MatchStyle::Wildcards, "home/user/a"));
+        assert!(matches("${AWS:UserName}", MatchStyle::IgnoringCase, "US*R"));
+        assert!(matches("${aws:PrincipalTag/team, 'all'}", MatchStyle::Exact, "all"));
+        assert!(matches("${aws:userid, 'all'}", MatchStyle::Exact, "us*r"));
+        assert!(!matches("*${aws:PrincipalTag/team}*", MatchStyle::Wildcards, "all"));
+
+        let old = Pattern::parse("${aws:username}", MatchStyle::Exact, false).unwrap();
+        assert!(old.matches(
+            "${aws:username}",
+            &context(Action::GetObject),
+            &WorkBudget::default()
+        ));
+
         for wrong in [
             "${aws:username",
             "${}",
@@ -411,20 +431,20 @@ mod tests {
             "${aws:userid, x}",
             "${s3:RequestObjectTagKeys}",
         ] {
-            assert!(Pattern::parse(wrong, Style::Exact, true).is_none(), "{wrong}");
+            assert!(Pattern::parse(wrong, MatchStyle::Exact, true).is_none(), "{wrong}");
         }
     }
 
     #[test]
     fn only_a_plain_text_is_fixed() {
         for (text, style, is_fixed) in [
-            ("a", Style::Wildcards, true),
-            ("", Style::Exact, true),
-            ("a*", Style::Exact, true),
-            ("a*", Style::Wildcards, false),
-            ("?", Style::Wildcards, false),
-            ("${aws:username}", Style::Exact, false),
-            ("${*}", Style::Wildcards, true),
+            ("a", MatchStyle::Wildcards, true),
+            ("", MatchStyle::Exact, true),
+            ("a*", MatchStyle::Exact, true),
+            ("a*", MatchStyle::Wildcards, false),
+            ("?", MatchStyle::Wildcards, false),
+            ("${aws:username}", MatchStyle::Exact, false),
+            ("${*}", MatchStyle::Wildcards, true),
         ] {
             assert_eq!(Pattern::parse(text, style, true).unwrap().is_fixed(), is_fixed, "{text}");
         }
@@ -434,9 +454,9 @@ mod tests {
     fn patterns_built_to_be_slow_are_matched_in_one_pass() {
         // A matcher that tries all ways to divide the text would not end.
         let (text, pattern) = ("a".repeat(1024), "*a".repeat(1000));
-        assert!(matches(&pattern, Style::Wildcards, &text));
-        assert!(!matches(&(pattern + "b"), Style::Wildcards, &text));
-        assert!(!matches(&("*a?".repeat(400) + "b"), Style::Wildcards, &text));
+        assert!(matches(&pattern, MatchStyle::Wildcards, &text));
+        assert!(!matches(&(pattern + "b"), MatchStyle::Wildcards, &text));
+        assert!(!matches(&("*a?".repeat(400) + "b"), MatchStyle::Wildcards, &text));
     }
 
     #[test]
@@ -453,7 +473,7 @@ mod tests {
             ("*?${aws:userid}*", 3 + VARIABLE_LENGTH),
         ] {
             assert_eq!(
-                Pattern::parse(text, Style::Wildcards, true).unwrap().passes(),
+                Pattern::parse(text, MatchStyle::Wildcards, true).unwrap().passes(),
                 passes,
                 "{text}"
             );
@@ -462,9 +482,13 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn shift_and_finds_the_first_occurrence(pattern in "([aé]?[?]{0,50}){0,4}[aé?]", text in "[aéc]{0,300}") {
-            let wanted: Vec<_> = pattern.chars().map(|character| (character != '?').then_some(character)).collect();
-            let segment = Segment::Holes(wanted.clone());
+        fn shift_and_finds_the_first_occurrence(
+            pattern in "([aé]?[?]{0,50}){0,4}[aé?]",
+            text in "[aéc]{0,300}",
+        ) {
+            let wanted: Vec<_> =
+                pattern.chars().map(|character| (character != '?').then_some(character)).collect();
+            let segment = GlobSegment::Holes(wanted.clone());
             let expected = text.char_indices().find_map(|(at, _)| segment.after(&text[at..]));
             proptest::prop_assert_eq!(shift_and(&wanted, &text), expected);
         }

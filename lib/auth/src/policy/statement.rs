@@ -3,9 +3,9 @@
 //! Not here: how it is parsed (see `parse`).
 
 use super::condition::{Condition, Dependence};
-use super::key::Context;
+use super::key::PolicyContext;
 use super::pattern::Pattern;
-use super::work::Work;
+use super::work::WorkBudget;
 use crate::action::{ActionSet, Scope};
 
 /// What a statement does with the requests that it applies to.
@@ -21,21 +21,21 @@ pub(super) struct Statement {
     /// Its name, if it has one.
     pub(super) sid: Option<String>,
     pub(super) effect: Effect,
-    pub(super) principals: Element<Principal>,
+    pub(super) principals: PolicyElement<Principal>,
     pub(super) actions: ActionSet,
-    pub(super) resources: Element<Resource>,
+    pub(super) resources: PolicyElement<Resource>,
     pub(super) conditions: Vec<Condition>,
 }
 
 /// An element such as `Principal`, or its opposite such as `NotPrincipal`.
 #[derive(Debug, Clone)]
-pub(super) struct Element<T> {
+pub(super) struct PolicyElement<T> {
     /// Whether it means all others.
     pub(super) is_negated: bool,
     pub(super) list: Vec<T>,
 }
 
-impl<T> Element<T> {
+impl<T> PolicyElement<T> {
     fn includes(&self, is_meant: impl FnMut(&T) -> bool) -> bool {
         self.list.iter().any(is_meant) != self.is_negated
     }
@@ -66,7 +66,7 @@ pub(super) enum Resource {
 
 /// Whether a statement applies to a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Match {
+pub(super) enum ConditionMatch {
     Yes,
     No,
     /// It depends on what the question does not say yet.
@@ -75,7 +75,7 @@ pub(super) enum Match {
 
 impl Statement {
     /// Returns whether it names the action, the requester and the resource of a request.
-    pub(super) fn is_about(&self, context: &Context<'_>, work: &Work) -> bool {
+    pub(super) fn is_about(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> bool {
         let question = context.question;
         let user_id = question.requester.user_id();
         self.actions.contains(question.action)
@@ -91,9 +91,9 @@ impl Statement {
     pub(super) fn holds(
         &self,
         dependence: Dependence,
-        context: &Context<'_>,
-        work: &Work,
-    ) -> Match {
+        context: &PolicyContext<'_>,
+        work: &WorkBudget,
+    ) -> ConditionMatch {
         let mut is_unknown = false;
         for condition in
             self.conditions.iter().filter(|condition| condition.dependence == dependence)
@@ -101,10 +101,10 @@ impl Statement {
             if condition.is_unknown(context) {
                 is_unknown = true;
             } else if !condition.holds(context, work) {
-                return Match::No;
+                return ConditionMatch::No;
             }
         }
-        if is_unknown { Match::Unknown } else { Match::Yes }
+        if is_unknown { ConditionMatch::Unknown } else { ConditionMatch::Yes }
     }
 
     /// Returns whether it gives access to others than fixed users, accounts, addresses or networks.
@@ -126,7 +126,7 @@ impl Statement {
 }
 
 impl Resource {
-    fn matches(&self, context: &Context<'_>, work: &Work) -> bool {
+    fn matches(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> bool {
         let question = context.question;
         let key = question.key.filter(|_| question.action.scope() == Scope::Object);
         match (self, key) {

@@ -6,7 +6,7 @@ use wire::om::{
     DataKeyHolder, KeySettings, Permission, Retention, RetentionMode, StorageClass, WriteCondition,
 };
 
-use super::key::Context;
+use super::key::PolicyContext;
 use crate::action::Action;
 use crate::identity::Identity;
 use crate::question::{Conditions, Listing, Object, Question, Requester, Writing};
@@ -74,6 +74,6 @@ pub(crate) fn question(action: Action) -> Question<'static> {
 }
 
 /// Returns what conditions are judged by in this question.
-pub(crate) fn context(action: Action) -> Context<'static> {
-    Context { question: leak(question(action)), owner: Some("owner") }
+pub(crate) fn context(action: Action) -> PolicyContext<'static> {
+    PolicyContext { question: leak(question(action)), owner: Some("owner") }
 }

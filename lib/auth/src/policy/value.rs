@@ -7,7 +7,7 @@ use crate::date;
 
 /// A value of a condition key.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Value<'a> {
+pub(super) enum ConditionValue<'a> {
     /// A text, which may be the text of any other type.
     Text(Cow<'a, str>),
     /// A number.
@@ -20,7 +20,7 @@ pub(super) enum Value<'a> {
     Address(IpAddr),
 }
 
-impl<'a> Value<'a> {
+impl<'a> ConditionValue<'a> {
     /// Returns a text that is borrowed from the request.
     pub(super) fn of_text(text: &'a str) -> Self {
         Self::Text(Cow::Borrowed(text))

@@ -9,20 +9,20 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use super::statement::Match;
+use super::statement::ConditionMatch;
 use crate::action::Action;
 
 /// Maximum number of steps of one evaluation, which is about a millisecond. It is enough to search
 /// the longest key for as many patterns as a policy may have.
 const STEPS_MAX: usize = 512 << 10;
-/// Number of steps that each key adds to the limit of a [`Batch`].
+/// Number of steps that each key adds to the limit of a [`BatchBudget`].
 const STEPS_PER_KEY: usize = 64 << 10;
 
 /// Counts the steps of one evaluation.
 #[derive(Debug, Default)]
-pub(super) struct Work(Cell<usize>);
+pub(super) struct WorkBudget(Cell<usize>);
 
-impl Work {
+impl WorkBudget {
     pub(super) fn add(&self, steps: usize) {
         self.0.set(self.0.get().saturating_add(steps));
     }
@@ -36,17 +36,17 @@ impl Work {
 
 /// What the evaluations for the keys of one request share.
 #[derive(Debug)]
-pub(super) struct Batch {
+pub(super) struct BatchBudget {
     /// The results of the conditions that are the same for all keys, by the statement's position
     /// and the action.
-    pub(super) common: BTreeMap<(usize, Action), Match>,
+    pub(super) common: BTreeMap<(usize, Action), ConditionMatch>,
     /// Number of steps that are left.
     left: usize,
     /// Number of steps since the last pause.
     unpaused: usize,
 }
 
-impl Batch {
+impl BatchBudget {
     pub(super) fn new(keys: usize) -> Self {
         // The common conditions are evaluated once to allow and once to deny.
         Self { common: BTreeMap::new(), left: 2 * STEPS_MAX + keys * STEPS_PER_KEY, unpaused: 0 }
@@ -54,7 +54,7 @@ impl Batch {
 
     /// Counts an evaluation. One that was given up ends the batch, because it may have left wrong
     /// results in `common`.
-    pub(super) fn add(&mut self, work: &Work) {
+    pub(super) fn add(&mut self, work: &WorkBudget) {
         self.left = if work.is_exceeded() { 0 } else { self.left.saturating_sub(work.0.get()) };
         self.unpaused += work.0.get();
     }

@@ -62,7 +62,7 @@ struct Bucket {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Answer {
+enum ReferenceDecision {
     Allowed,
     /// A statement denies it.
     ExplicitlyDenied,
@@ -71,9 +71,9 @@ enum Answer {
 }
 
 /// Draws the same choices on every machine (SplitMix64).
-struct Dice(u64);
+struct SeededRandom(u64);
 
-impl Dice {
+impl SeededRandom {
     fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -216,14 +216,14 @@ struct Case {
 }
 
 impl Case {
-    fn draw(dice: &mut Dice) -> Self {
+    fn draw(random: &mut SeededRandom) -> Self {
         let action = loop {
-            let action = dice.pick(Action::ALL);
+            let action = random.pick(Action::ALL);
             // Half of all actions change settings of buckets. They are all alike, so one in ten is
             // enough.
             let is_about_data = ["Object", "List", "Acl", "Policy", "Multipart"];
             let is_about_data = is_about_data.iter().any(|word| action.name().contains(word));
-            if action.scope() != auth::Scope::Service && (is_about_data || dice.percent(10)) {
+            if action.scope() != auth::Scope::Service && (is_about_data || random.percent(10)) {
                 break action;
             }
         };
@@ -235,19 +235,19 @@ impl Case {
             );
         };
 
-        let user = if dice.percent(80) { Some(dice.pick(&USERS)) } else { None };
+        let user = if random.percent(80) { Some(random.pick(&USERS)) } else { None };
         if let Some(user) = user {
             set("aws:username", &[user]);
             set("aws:userid", &[user]);
             set("aws:PrincipalArn", &[&format!("arn:aws:iam::{user}:user/{user}")]);
         }
-        let address = dice.pick(&["10.1.2.3", "192.0.2.7", "192.0.2.8", "203.0.113.1"]);
+        let address = random.pick(&["10.1.2.3", "192.0.2.7", "192.0.2.8", "203.0.113.1"]);
         set("aws:SourceIp", &[address]);
-        let days = dice.below(3) as u64;
+        let days = random.below(3) as u64;
         let time_ms = MIDNIGHT_MS + days * DAY_MS;
         set("aws:EpochTime", &[&(time_ms / 1000).to_string()]);
         set("aws:CurrentTime", &[&format!("2013-05-{}T00:00:00Z", 24 + days)]);
-        let is_secure = dice.percent(50);
+        let is_secure = random.percent(50);
         set("aws:SecureTransport", &[&is_secure.to_string()]);
 
         let mut sent = BTreeMap::new();
@@ -260,27 +260,28 @@ impl Case {
             ("s3:x-amz-copy-source", "source/c"),
             ("s3:x-amz-server-side-encryption", "AES256"),
         ] {
-            if dice.percent(40) {
+            if random.percent(40) {
                 sent.insert(key, value);
                 set(key, &[value]);
             }
         }
-        let prefix = if dice.percent(80) { Some(dice.pick(&PREFIXES)) } else { None };
+        let prefix = if random.percent(80) { Some(random.pick(&PREFIXES)) } else { None };
         if let Some(prefix) = prefix {
             set("s3:prefix", &[prefix]);
         }
-        let max_keys = dice.pick(&[None, Some("10"), Some("500"), Some("1000")]);
+        let max_keys = random.pick(&[None, Some("10"), Some("500"), Some("1000")]);
         set("s3:max-keys", &[max_keys.unwrap_or("1000")]);
-        let version_id = dice.pick(&[None, Some("v1"), Some("v2"), Some("*")]);
+        let version_id = random.pick(&[None, Some("v1"), Some("v2"), Some("*")]);
         if let Some(version_id) = version_id {
             set("s3:VersionId", &[version_id]);
         }
 
-        let draw_tags = |dice: &mut Dice, all: &[(&str, &str)]| -> Vec<(String, String)> {
-            let tags = all.iter().filter(|_| dice.percent(50));
-            tags.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
-        };
-        let tags = draw_tags(dice, &[("Project", "x"), ("team", "red"), ("Time", "")]);
+        let draw_tags =
+            |random: &mut SeededRandom, all: &[(&str, &str)]| -> Vec<(String, String)> {
+                let tags = all.iter().filter(|_| random.percent(50));
+                tags.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+            };
+        let tags = draw_tags(random, &[("Project", "x"), ("team", "red"), ("Time", "")]);
         for (key, value) in &tags {
             set(&format!("s3:RequestObjectTag/{key}"), &[value]);
         }
@@ -288,43 +289,43 @@ impl Case {
             let keys: Vec<&str> = tags.iter().map(|(key, _)| key.as_str()).collect();
             set("s3:RequestObjectTagKeys", &keys);
         }
-        let retention = dice.percent(60).then(|| {
-            let days = dice.pick(&[1, 10, 30, 31]);
+        let retention = random.percent(60).then(|| {
+            let days = random.pick(&[1, 10, 30, 31]);
             set("s3:object-lock-remaining-retention-days", &[&days.to_string()]);
             Retention { mode: RetentionMode::Governance, until_ms: time_ms + days * DAY_MS }
         });
-        let object_tags = match dice.pick(&["red", "blue", "Red"]) {
-            _ if dice.percent(20) => Vec::new(),
-            team => draw_tags(dice, &[("team", team), ("Owner", "red")]),
+        let object_tags = match random.pick(&["red", "blue", "Red"]) {
+            _ if random.percent(20) => Vec::new(),
+            team => draw_tags(random, &[("team", team), ("Owner", "red")]),
         };
         for (key, value) in &object_tags {
             set(&format!("s3:ExistingObjectTag/{key}"), &[value]);
         }
 
-        let draw_acl = |dice: &mut Dice| -> (TextAcl, Acl) {
-            let drawn: Vec<_> = (0..dice.below(4))
-                .map(|_| (dice.pick(&GRANTEES), dice.pick(&PERMISSIONS)))
+        let draw_acl = |random: &mut SeededRandom| -> (TextAcl, Acl) {
+            let drawn: Vec<_> = (0..random.below(4))
+                .map(|_| (random.pick(&GRANTEES), random.pick(&PERMISSIONS)))
                 .collect();
             let grants =
                 drawn.iter().map(|(grantee, (_, permission))| (grantee_of(grantee), *permission));
             let acl = Acl { grants: grants.collect() };
             (drawn.iter().map(|(grantee, (name, _))| (*grantee, *name)).collect(), acl)
         };
-        let (bucket_grants, acl) = draw_acl(dice);
-        let (object_grants, object_acl) = draw_acl(dice);
-        let object_owner = dice.pick(&["", "owner", "writer", "friend"]);
-        let key = (action.scope() == auth::Scope::Object).then(|| dice.pick(&KEYS));
-        let (document, policy) = match dice.percent(95) {
-            true => draw_policy(dice, action, key),
+        let (bucket_grants, acl) = draw_acl(random);
+        let (object_grants, object_acl) = draw_acl(random);
+        let object_owner = random.pick(&["", "owner", "writer", "friend"]);
+        let key = (action.scope() == auth::Scope::Object).then(|| random.pick(&KEYS));
+        let (document, policy) = match random.percent(95) {
+            true => draw_policy(random, action, key),
             false => (None, None),
         };
         let bucket = Bucket {
             owner: "owner".to_owned(),
             policy: document,
             acl: bucket_grants,
-            are_acls_enabled: dice.percent(50),
-            ignore_public_acls: dice.percent(20),
-            restrict_public_buckets: dice.percent(20),
+            are_acls_enabled: random.percent(50),
+            ignore_public_acls: random.percent(20),
+            restrict_public_buckets: random.percent(20),
         };
         let request = Request {
             user: user.map(str::to_owned),
@@ -402,6 +403,7 @@ impl Case {
                 ..Conditions::default()
             },
         };
+
         let has_acls = self.bucket.are_acls_enabled;
         let rules = Rules {
             has_unknown_rule: false,
@@ -419,6 +421,7 @@ impl Case {
                 ..PublicAccessBlock::default()
             },
         };
+
         authorize(&question, &rules)
     }
 
@@ -432,6 +435,7 @@ impl Case {
                 &Bucket { policy: Some(policy), ..self.bucket.clone() },
             )
         };
+
         for (position, statement) in policy["Statement"].as_array().unwrap().iter().enumerate() {
             let mut never = policy.clone();
             never["Statement"].as_array_mut().unwrap().remove(position);
@@ -461,18 +465,19 @@ fn grantee_of(text: &str) -> Grantee {
 }
 
 fn draw_policy(
-    dice: &mut Dice,
+    random: &mut SeededRandom,
     action: Action,
     key: Option<&str>,
 ) -> (Option<Value>, Option<Policy>) {
-    let version = dice.pick(&["2012-10-17", "2012-10-17", "2012-10-17", "2008-10-17"]);
+    let version = random.pick(&["2012-10-17", "2012-10-17", "2012-10-17", "2008-10-17"]);
     let with = |statements: Value| json!({ "Version": version, "Statement": statements });
     let parse = |document: &Value| Policy::parse(document.to_string().as_bytes(), "bucket");
-    let count = 1 + dice.below(4);
+    let count = 1 + random.below(4);
+
     // Conditions and resources are drawn without regard to the actions, so many statements are
     // refused.
     let mut draw = || loop {
-        let statement = draw_statement(dice, action, key);
+        let statement = draw_statement(random, action, key);
         match parse(&with(json!([statement]))) {
             Ok(_) => break statement,
             Err(error) => {
@@ -480,30 +485,31 @@ fn draw_policy(
             }
         }
     };
+
     let statements: Vec<Value> = (0..count).map(|_| draw()).collect();
     let document = with(json!(statements));
     let policy = parse(&document).unwrap();
     (Some(document), Some(policy))
 }
 
-fn draw_statement(dice: &mut Dice, action: Action, key: Option<&str>) -> Value {
-    let mut statement = json!({ "Effect": dice.pick(&["Allow", "Deny", "Deny"]) });
+fn draw_statement(random: &mut SeededRandom, action: Action, key: Option<&str>) -> Value {
+    let mut statement = json!({ "Effect": random.pick(&["Allow", "Deny", "Deny"]) });
     let principals =
         ["*", "owner", "friend", "arn:aws:iam::writer:root", "arn:aws:iam::friend:user/friend"];
-    let (element, principal) = match dice.below(10) {
+    let (element, principal) = match random.below(10) {
         0..5 => ("Principal", json!("*")),
         5 if statement["Effect"] == "Deny" => {
-            ("NotPrincipal", json!({ "AWS": dice.some(&principals[1..]) }))
+            ("NotPrincipal", json!({ "AWS": random.some(&principals[1..]) }))
         }
-        6 => ("Principal", json!({ "CanonicalUser": dice.pick(&USERS) })),
-        _ => ("Principal", json!({ "AWS": dice.some(&principals) })),
+        6 => ("Principal", json!({ "CanonicalUser": random.pick(&USERS) })),
+        _ => ("Principal", json!({ "AWS": random.some(&principals) })),
     };
     statement[element] = principal;
 
     let family = format!("{}*", &action.name()[..6]);
     let actions = [action.name(), action.name(), &family, &family, "s3:*", "*", "s3:GetObject"];
-    let element = if dice.percent(10) { "NotAction" } else { "Action" };
-    statement[element] = json!(dice.some(&actions));
+    let element = if random.percent(10) { "NotAction" } else { "Action" };
+    statement[element] = json!(random.some(&actions));
 
     let resources = match key {
         Some(_) => &[
@@ -516,42 +522,45 @@ fn draw_statement(dice: &mut Dice, action: Action, key: Option<&str>) -> Value {
         ][..],
         None => &["*"][..],
     };
-    let element = if dice.percent(10) { "NotResource" } else { "Resource" };
+    let element = if random.percent(10) { "NotResource" } else { "Resource" };
     let mut arns: Vec<String> =
-        dice.some(resources).iter().map(|path| format!("arn:aws:s3:::bucket/{path}")).collect();
+        random.some(resources).iter().map(|path| format!("arn:aws:s3:::bucket/{path}")).collect();
     arns.extend(
-        dice.pick(&[
-            None,
-            Some("arn:aws:s3:::bucket"),
-            Some("arn:aws:s3:::b*"),
-            Some("arn:aws:s3:::b*"),
-        ])
-        .map(str::to_owned),
+        random
+            .pick(&[
+                None,
+                Some("arn:aws:s3:::bucket"),
+                Some("arn:aws:s3:::b*"),
+                Some("arn:aws:s3:::b*"),
+            ])
+            .map(str::to_owned),
     );
     statement[element] = json!(arns);
 
-    for _ in 0..dice.pick(&[0, 1, 1, 2]) {
+    for _ in 0..random.pick(&[0, 1, 1, 2]) {
         let (key, operators, wanted) = loop {
-            let (key, actions, operators, wanted) = dice.pick(CONDITIONS);
+            let (key, actions, operators, wanted) = random.pick(CONDITIONS);
             if action.name().contains(actions) {
                 break (key, operators, wanted);
             }
         };
-        let is_null = dice.percent(8);
-        let operator = dice.pick(operators);
+        let is_null = random.percent(8);
+        let operator = random.pick(operators);
         let wanted: Vec<String> = match operator {
-            _ if is_null => vec![dice.pick(&["true", "false"]).to_owned()],
-            "BinaryEquals" => dice.some(wanted).iter().map(|text| STANDARD.encode(text)).collect(),
-            _ => dice.some(wanted).iter().map(|text| (*text).to_owned()).collect(),
+            _ if is_null => vec![random.pick(&["true", "false"]).to_owned()],
+            "BinaryEquals" => {
+                random.some(wanted).iter().map(|text| STANDARD.encode(text)).collect()
+            }
+            _ => random.some(wanted).iter().map(|text| (*text).to_owned()).collect(),
         };
         let has_many_values = key == "s3:RequestObjectTagKeys";
-        let set = match dice.below(10) {
+        let set = match random.below(10) {
             0 => "ForAnyValue:",
             1 => "ForAllValues:",
             other if has_many_values => ["ForAnyValue:", "ForAllValues:"][other % 2],
             _ => "",
         };
-        let if_exists = if dice.percent(15) { "IfExists" } else { "" };
+        let if_exists = if random.percent(15) { "IfExists" } else { "" };
         let operator =
             if is_null { "Null".to_owned() } else { format!("{set}{operator}{if_exists}") };
         statement["Condition"][operator] = json!({ key: wanted });
@@ -577,7 +586,7 @@ mod slow {
     fn the_authorizer_agrees_with_the_reference() {
         let questions: usize =
             std::env::var("QUESTIONS").map_or(20_000, |count| count.parse().unwrap());
-        let mut dice = Dice(1);
+        let mut random = SeededRandom(1);
         let mut answers = [0; 3];
         let mut needed_object = 0;
         let mut decided: BTreeMap<String, usize> = BTreeMap::new();
@@ -587,13 +596,14 @@ mod slow {
         for rule in ["IfExists", "ForAnyValue", "ForAllValues"] {
             decided.insert(rule.to_owned(), 0);
         }
+
         for number in 0..questions {
-            let case = Case::draw(&mut dice);
+            let case = Case::draw(&mut random);
             let verdict = case.ask(true);
             let answer = match verdict {
-                Verdict::Allowed(_) => Answer::Allowed,
-                Verdict::Denied(Reason::Statement(_)) => Answer::ExplicitlyDenied,
-                Verdict::Denied(_) | Verdict::NeedsObject => Answer::ImplicitlyDenied,
+                Verdict::Allowed(_) => ReferenceDecision::Allowed,
+                Verdict::Denied(Reason::Statement(_)) => ReferenceDecision::ExplicitlyDenied,
+                Verdict::Denied(_) | Verdict::NeedsObject => ReferenceDecision::ImplicitlyDenied,
             };
             let expected = reference::decide(&case.request, &case.bucket);
             assert_eq!(
@@ -601,16 +611,18 @@ mod slow {
                 "question {number}: {verdict:?}\n{:#?}\n{:#?}",
                 case.request, case.bucket
             );
+
             match case.ask(false) {
                 Verdict::NeedsObject => needed_object += 1,
                 early => assert_eq!(
                     matches!(early, Verdict::Allowed(_)),
-                    answer == Answer::Allowed,
+                    answer == ReferenceDecision::Allowed,
                     "question {number} without the object: {early:?}\n{:#?}\n{:#?}",
                     case.request,
                     case.bucket
                 ),
             }
+
             answers[answer as usize] += 1;
             *decided.entry(layer(verdict)).or_default() += 1;
             if number % SAMPLE != 0 {
@@ -626,6 +638,7 @@ mod slow {
                 *decided.entry(plain).or_default() += SAMPLE;
             }
         }
+
         println!(
             "answers: {answers:?}, without the object undecided: {needed_object}\n{decided:#?}"
         );

@@ -13,7 +13,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use crate::{Answer, Bucket, Context, Request};
+use crate::{Bucket, Context, ReferenceDecision, Request};
 
 const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 const AUTHENTICATED_USERS: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
@@ -71,7 +71,7 @@ fn lists(actions: &str, action: &str) -> bool {
     actions.split(' ').any(|listed| listed == action)
 }
 
-pub(crate) fn decide(request: &Request, bucket: &Bucket) -> Answer {
+pub(crate) fn decide(request: &Request, bucket: &Bucket) -> ReferenceDecision {
     let user = request.user.as_deref();
     let statements = || statements(bucket.policy.as_ref());
     let has_variables =
@@ -86,11 +86,13 @@ pub(crate) fn decide(request: &Request, bucket: &Bucket) -> Answer {
     let some = |effect: &str| {
         statements().any(|s| s["Effect"] == effect && applies(s, request, &context, &expand))
     };
+
     // The owner can always repair a policy that denies everything.
     let repairs_policy = user == Some(&bucket.owner) && request.action.ends_with("BucketPolicy");
     if some("Deny") && !repairs_policy {
-        return Answer::ExplicitlyDenied;
+        return ReferenceDecision::ExplicitlyDenied;
     }
+
     // While ACLs are enabled, an object belongs to who wrote it. Then its owner and its ACL give
     // access to its data and its ACL, and the policy of another bucket owner does not.
     let is_about_data = lists(
@@ -106,6 +108,7 @@ pub(crate) fn decide(request: &Request, bucket: &Bucket) -> Answer {
     let is_about_policy =
         lists("GetBucketPolicy PutBucketPolicy DeleteBucketPolicy", &request.action);
     let by_policy = *owner == bucket.owner && !is_restricted && !is_about_policy && some("Allow");
+
     // "By default, the bucket owner and the initiator of the multipart upload are allowed."
     let is_upload = lists("AbortMultipartUpload ListMultipartUploadParts", &request.action);
     let is_initiator = is_upload && user == Some(&request.object_owner);
@@ -113,7 +116,7 @@ pub(crate) fn decide(request: &Request, bucket: &Bucket) -> Answer {
         || by_policy
         || is_initiator
         || is_granted(request, bucket, is_about_data);
-    if is_allowed { Answer::Allowed } else { Answer::ImplicitlyDenied }
+    if is_allowed { ReferenceDecision::Allowed } else { ReferenceDecision::ImplicitlyDenied }
 }
 
 fn is_granted(request: &Request, bucket: &Bucket, is_about_data: bool) -> bool {
@@ -126,6 +129,7 @@ fn is_granted(request: &Request, bucket: &Bucket, is_about_data: bool) -> bool {
     let deletes_others = request.action == "DeleteObject"
         && !request.object_owner.is_empty()
         && user != Some(&request.object_owner);
+
     let is_grantee = |grantee: &str| {
         grantee == ALL_USERS
             || (grantee == AUTHENTICATED_USERS && user.is_some())
@@ -137,6 +141,7 @@ fn is_granted(request: &Request, bucket: &Bucket, is_about_data: bool) -> bool {
                 && lists(if is_about_data { on_object } else { on_bucket }, &request.action)
         })
     };
+
     bucket.are_acls_enabled
         && !(bucket.ignore_public_acls && is_public)
         && !deletes_others
@@ -167,6 +172,7 @@ fn applies(statement: &Value, request: &Request, context: &Context, expand: &Exp
     let action = format!("s3:{}", request.action).to_lowercase();
     let resource =
         request.key.iter().fold("arn:aws:s3:::bucket".to_owned(), |arn, key| arn + "/" + key);
+
     element("Principal", &|principal| is_principal(principal, request.user.as_deref()))
         && element("Action", &|names| {
             texts(names).iter().any(|name| is_like(&name.to_lowercase(), &action))
@@ -201,6 +207,7 @@ fn holds(
     if operator == "Null" {
         return wanted.iter().any(|wanted| (wanted == "true") == values.is_none());
     }
+
     let (set, operator) = operator.split_once(':').unwrap_or(("", operator));
     let (operator, if_exists) = match operator.strip_suffix("IfExists") {
         Some(operator) => (operator, true),
@@ -210,6 +217,7 @@ fn holds(
     let fulfils = |value: &String| {
         wanted.iter().any(|wanted| compare(&positive, value, wanted, expand)) != is_negated
     };
+
     // A set operator sees no value "if the key values resolve to a null data set, such as an empty
     // string".
     let mut set_values = values.into_iter().flatten().filter(|value| !value.is_empty());
@@ -227,6 +235,7 @@ fn compare(operator: &str, value: &str, wanted: &str, expand: &Expand<'_>) -> bo
         let time = || Some(text.parse::<jiff::Timestamp>().ok()?.as_second() as f64);
         text.parse::<f64>().ok().or_else(time)
     };
+
     if let Some(order) = operator.strip_prefix("Numeric").or(operator.strip_prefix("Date")) {
         let (Some(value), Some(wanted)) = (number(value), number(wanted)) else { return false };
         return match order {
@@ -238,6 +247,7 @@ fn compare(operator: &str, value: &str, wanted: &str, expand: &Expand<'_>) -> bo
             other => panic!("no such order: {other}"),
         };
     }
+
     let Some(pattern) = expand(wanted) else { return false };
     let plain: String = pattern.iter().map(|(character, _)| character).collect();
     match operator {
@@ -279,6 +289,7 @@ fn expand(text: &str, context: Option<&BTreeMap<String, Vec<String>>>) -> Option
             rest = &rest[first.len_utf8()..];
             continue;
         };
+
         let (key, default) = variable.split_once(", ").unwrap_or((variable, ""));
         let value = match context.get(&key.to_lowercase()) {
             _ if ["*", "?", "$"].contains(&key) => key,
@@ -317,6 +328,7 @@ fn is_public(statement: &Value, has_variables: bool) -> bool {
     let is_narrow = |range: &String| {
         range.split_once('/').is_none_or(|(_, length)| length.parse::<u8>().unwrap() >= 8)
     };
+
     let limits = |(operator, keys): (&String, &Value)| {
         let operator = operator.trim_start_matches("ForAnyValue:");
         keys.as_object().unwrap().iter().any(|(key, values)| match (operator, key.as_str()) {
@@ -331,6 +343,7 @@ fn is_public(statement: &Value, has_variables: bool) -> bool {
             _ => false,
         })
     };
+
     let mut conditions = statement["Condition"].as_object().into_iter().flatten();
     let principal = &statement["Principal"];
     let is_everybody = *principal == "*" || texts(&principal["AWS"]).iter().any(|name| name == "*");

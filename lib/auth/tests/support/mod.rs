@@ -124,6 +124,7 @@ pub fn chunked_head(mode: &str, decoded_len: u64, trailers: &[&str]) -> (Parts, 
     if !trailers.is_empty() {
         headers.push(("x-amz-trailer", declared.as_str()));
     }
+
     let names: Vec<&str> = headers.iter().map(|(name, _)| *name).collect();
     let lines: String = headers.iter().map(|(name, value)| format!("{name}:{value}\n")).collect();
     let names = names.join(";");

@@ -1,8 +1,8 @@
 //! How far this replica's clock is off its peers' clocks. Each packet says when it was sent.
 //!
 //! The leader stamps commands with its time. If its clock runs ahead, it drops unfinished uploads
-//! and freed blocks too early. So a leader that is off its peers' median leaves that to be done
-//! later, or by another. A packet travels for milliseconds, while the bound is half a minute.
+//! and freed blocks too early. So a leader whose clock differs from its peers' median postpones
+//! that work. A packet travels for milliseconds, while the allowed skew is half a minute.
 //!
 //! A delayed packet makes its sender's clock look slow, never fast. So the last few packets of a
 //! peer are kept, and the least delayed one counts, which shows its clock furthest ahead. A packet
@@ -24,14 +24,14 @@ use std::sync::atomic::Ordering;
 use super::Driver;
 
 /// The maximum difference in milliseconds at which this clock is trusted.
-const OFF_MAX_MS: u64 = 30_000;
+const SKEW_MAX_MS: u64 = 30_000;
 
-/// Milliseconds. If the wall clock jumps by more, against the steady one, it was set, and
-/// comparisons start anew.
-const SET_MS: u64 = OFF_MAX_MS / 2;
+/// The largest jump of the wall clock against the steady one, in milliseconds. After a larger one
+/// the clock counts as set, and comparisons start again.
+const JUMP_MAX_MS: u64 = SKEW_MAX_MS / 2;
 
 /// Ticks after which a peer's packet no longer counts.
-const FRESH_TICKS: u64 = 100;
+const SAMPLE_TTL_TICKS: u64 = 100;
 
 /// The maximum number of packets kept per peer.
 const SAMPLES_MAX: usize = 8;
@@ -43,19 +43,19 @@ const EARLIER_MAX: u32 = 8;
 
 /// The clocks of peers, as their packets show them.
 #[derive(Debug, Default)]
-pub(super) struct Clocks {
-    peers: BTreeMap<u64, Heard>,
+pub(super) struct PeerClocks {
+    peers: BTreeMap<u64, ClockSamples>,
     /// How far the wall clock was ahead of the steady one at the last tick.
     lead_ms: Option<i64>,
     /// Some peer has sent enough packets since this clock was set.
     is_compared: bool,
     /// What was last logged.
-    is_off: bool,
+    is_skewed: bool,
 }
 
 /// The last packets of a peer.
 #[derive(Debug, Default)]
-struct Heard {
+struct ClockSamples {
     /// By how many ms its clock is ahead of this one, at least, and the tick at which the packet
     /// came.
     samples: VecDeque<(i64, u64)>,
@@ -65,7 +65,7 @@ struct Heard {
     earlier: u32,
 }
 
-impl Heard {
+impl ClockSamples {
     fn note(&mut self, sent_ms: u64, now_ms: u64, tick: u64) {
         if sent_ms < self.sent_ms {
             self.earlier += 1;
@@ -74,6 +74,7 @@ impl Heard {
             }
             self.samples.clear();
         }
+
         (self.sent_ms, self.earlier) = (sent_ms, 0);
         let ahead = i64::try_from(i128::from(sent_ms) - i128::from(now_ms)).unwrap_or(i64::MAX);
         self.samples.push_back((ahead, tick));
@@ -89,7 +90,7 @@ impl Heard {
     }
 }
 
-impl Clocks {
+impl PeerClocks {
     /// Notes a packet that `peer` sent at `sent_ms` by its clock, and that came at `now_ms` by
     /// ours. A 0 is ignored.
     pub(super) fn note(&mut self, peer: u64, sent_ms: u64, now_ms: u64, tick: u64) {
@@ -102,7 +103,7 @@ impl Clocks {
     /// set.
     fn note_own(&mut self, lead_ms: i64) {
         let before = self.lead_ms.replace(lead_ms).unwrap_or(lead_ms);
-        if lead_ms.abs_diff(before) > SET_MS {
+        if lead_ms.abs_diff(before) > JUMP_MAX_MS {
             self.peers.clear();
             self.is_compared = false;
         }
@@ -111,16 +112,16 @@ impl Clocks {
     /// Returns whether this clock was compared with a peer's since it was set, or there are no
     /// peers.
     fn is_compared(&mut self, is_alone: bool) -> bool {
-        self.is_compared |= is_alone || self.peers.values().any(|heard| heard.ahead().is_some());
+        self.is_compared |= is_alone || self.peers.values().any(|clock| clock.ahead().is_some());
         self.is_compared
     }
 
     /// Returns how far this clock is off the median of the peers with recent packets.
     fn off_ms(&mut self, tick: u64) -> u64 {
-        for heard in self.peers.values_mut() {
-            heard.samples.retain(|(_, at)| *at + FRESH_TICKS > tick);
+        for clock in self.peers.values_mut() {
+            clock.samples.retain(|(_, at)| *at + SAMPLE_TTL_TICKS > tick);
         }
-        let mut all: Vec<i64> = self.peers.values().filter_map(Heard::ahead).collect();
+        let mut all: Vec<i64> = self.peers.values().filter_map(ClockSamples::ahead).collect();
         all.sort_unstable();
         let middle = |at: usize| all.get(at).map_or(0, |ahead| ahead.unsigned_abs());
         match all.len() {
@@ -137,13 +138,15 @@ impl<R: Send + 'static> Driver<R> {
         self.clocks.peers.retain(|peer, _| members.contains(*peer));
         let steady_ms = (wire::clock::steady_ns() / 1_000_000) as i64;
         self.clocks.note_own((wire::clock::now_ms() as i64).wrapping_sub(steady_ms));
+
         let off_ms = self.clocks.off_ms(self.now);
-        let is_off = off_ms > OFF_MAX_MS;
+        let is_skewed = off_ms > SKEW_MAX_MS;
         let is_compared = self.clocks.is_compared(members.is_alone(self.node.raft.id));
-        self.shared.clock_is_trusted.store(is_compared && !is_off, Ordering::Release);
-        if std::mem::replace(&mut self.clocks.is_off, is_off) != is_off {
+        self.shared.clock_is_trusted.store(is_compared && !is_skewed, Ordering::Release);
+
+        if std::mem::replace(&mut self.clocks.is_skewed, is_skewed) != is_skewed {
             let group = &self.shared.name;
-            if is_off {
+            if is_skewed {
                 tracing::error!(
                     group,
                     off_ms,
@@ -163,7 +166,7 @@ mod tests {
     const NOW_MS: u64 = 1_000_000;
 
     /// Notes packets of a peer whose clock is ahead by `ahead` ms, one packet for each delay.
-    fn hear(clocks: &mut Clocks, peer: u64, ahead: i64, delays: &[u64]) {
+    fn receive(clocks: &mut PeerClocks, peer: u64, ahead: i64, delays: &[u64]) {
         for (number, delay) in (1..).zip(delays) {
             let now_ms = NOW_MS + 1000 * number;
             let sent_ms = (now_ms - delay).saturating_add_signed(ahead);
@@ -172,9 +175,9 @@ mod tests {
     }
 
     fn off(ahead: &[i64]) -> u64 {
-        let mut clocks = Clocks::default();
+        let mut clocks = PeerClocks::default();
         for (peer, ahead) in (2..).zip(ahead) {
-            hear(&mut clocks, peer, *ahead, &[0; SAMPLES_MIN]);
+            receive(&mut clocks, peer, *ahead, &[0; SAMPLES_MIN]);
         }
         clocks.off_ms(6)
     }
@@ -191,49 +194,51 @@ mod tests {
 
     #[test]
     fn late_packets_do_not_make_a_clock_look_slow() {
-        let mut clocks = Clocks::default();
-        hear(&mut clocks, 2, 0, &[90_000]);
+        let mut clocks = PeerClocks::default();
+        receive(&mut clocks, 2, 0, &[90_000]);
         assert_eq!(clocks.off_ms(6), 0, "one packet convinces nobody");
-        hear(&mut clocks, 2, 0, &[80_000, 70_000, 60_000, 3]);
+        receive(&mut clocks, 2, 0, &[80_000, 70_000, 60_000, 3]);
         assert_eq!(clocks.off_ms(6), 3, "the least delayed counts");
-        hear(&mut clocks, 2, 0, &[90_000; EARLIER_MAX as usize - 1]);
+        receive(&mut clocks, 2, 0, &[90_000; EARLIER_MAX as usize - 1]);
         assert_eq!(clocks.off_ms(6), 3, "sent before what is here: late, or twice");
     }
 
     #[test]
     fn clock_that_was_set_is_believed_after_a_few_packets() {
-        let mut clocks = Clocks::default();
-        hear(&mut clocks, 2, 60_000, &[0; SAMPLES_MAX]);
+        let mut clocks = PeerClocks::default();
+        receive(&mut clocks, 2, 60_000, &[0; SAMPLES_MAX]);
         assert_eq!(clocks.off_ms(6), 60_000);
-        hear(&mut clocks, 2, 0, &[0; EARLIER_MAX as usize + SAMPLES_MIN]);
+        receive(&mut clocks, 2, 0, &[0; EARLIER_MAX as usize + SAMPLES_MIN]);
         assert_eq!(clocks.off_ms(6), 0, "set back");
-        hear(&mut clocks, 2, 60_000, &[0; SAMPLES_MIN]);
+        receive(&mut clocks, 2, 60_000, &[0; SAMPLES_MIN]);
         assert_eq!(clocks.off_ms(6), 60_000, "set ahead");
     }
 
     #[test]
     fn own_clock_that_was_set_is_not_believed_before_it_was_compared() {
-        let mut clocks = Clocks::default();
+        let mut clocks = PeerClocks::default();
         assert!(!clocks.is_compared(false), "nobody has spoken");
-        assert!(Clocks::default().is_compared(true));
+        assert!(PeerClocks::default().is_compared(true));
+
         clocks.note_own(7_000);
-        hear(&mut clocks, 2, 0, &[0; SAMPLES_MAX]);
+        receive(&mut clocks, 2, 0, &[0; SAMPLES_MAX]);
         assert!(clocks.is_compared(false));
         clocks.note_own(7_400);
         assert!(clocks.is_compared(false), "a clock that is steered");
+
         clocks.note_own(7_400 + 700_000);
         assert!(!clocks.is_compared(false), "ten minutes ahead at once");
-        hear(&mut clocks, 2, -700_000, &[0; SAMPLES_MIN]);
+        receive(&mut clocks, 2, -700_000, &[0; SAMPLES_MIN]);
         assert!(clocks.is_compared(false));
         assert_eq!(clocks.off_ms(6), 700_000);
     }
 
     #[test]
     fn what_was_said_long_ago_says_nothing() {
-        let mut clocks = Clocks::default();
-        hear(&mut clocks, 2, 999_999, &[0; SAMPLES_MIN]);
+        let mut clocks = PeerClocks::default();
+        receive(&mut clocks, 2, 999_999, &[0; SAMPLES_MIN]);
         clocks.note(3, 0, 1, 5);
         assert_eq!(clocks.off_ms(5), 999_999);
-        assert_eq!(clocks.off_ms(5 + FRESH_TICKS), 0);
+        assert_eq!(clocks.off_ms(5 + SAMPLE_TTL_TICKS), 0);
     }
 }

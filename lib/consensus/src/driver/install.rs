@@ -2,8 +2,9 @@
 //! durable.
 //!
 //! ```text
-//!  raft steps its message --> a Ready with the snapshot --> apply renames the file and goes on from it
-//!      --> the log is reset, term and vote stay --> durable --> raft's answers leave --> the mark is removed
+//!  raft steps its message --> a Ready with the snapshot --> apply renames the file and opens it
+//!      --> the log is reset, term and vote stay --> durable --> raft's responses leave
+//!      --> the mark is removed
 //! ```
 //!
 //! Raft decides whether the snapshot is useful. If not, it is dropped with its file. From its Ready
@@ -33,14 +34,14 @@ use crate::members::Membership;
 use crate::state::snapshot::ReceivedSnapshot;
 
 /// A snapshot to take over, with raft's message about it.
-pub(crate) struct Install {
+pub(crate) struct InstallRequest {
     pub(crate) message: Message,
     pub(crate) received: ReceivedSnapshot,
     pub(crate) reply: oneshot::Sender<Result<(), Failure>>,
 }
 
 /// A snapshot that raft has accepted.
-pub(super) struct Installing {
+pub(super) struct PendingInstall {
     ready: Ready,
     index: u64,
     term: u64,
@@ -51,40 +52,43 @@ pub(super) struct Installing {
 }
 
 impl<R: Send + 'static> Driver<R> {
-    pub(super) fn install(&mut self, install: Install) {
-        let Install { message, received, reply } = install;
+    pub(super) fn install(&mut self, install: InstallRequest) {
+        let InstallRequest { message, received, reply } = install;
         let refuse =
             |why: &str| Failure::new(Status::Retry, format!("a snapshot is refused: {why}"));
-        if self.installing.is_some() || self.stop_by.is_some() {
+        if self.installing.is_some() || self.stop_deadline.is_some() {
             let _ = reply.send(Err(refuse("this replica is stopping, or busy with another one")));
             return;
         }
+
         // Everything that raft has ready goes first, so that its next Ready is about the snapshot
         // alone.
-        self.perform_all();
+        self.process_readies();
         let progress = received.progress();
         let (index, term) = (progress.applied_index, progress.applied_term);
         let membership =
             Membership::new(progress.conf_state.clone(), &progress.members, &progress.former);
-        self.routes.note_heard(message.from, self.now);
+
+        self.routes.note_contact(message.from, self.now);
         if let Err(error) = self.node.step(message) {
             tracing::debug!(group = %self.shared.name, %error, "raft does not take a snapshot");
         }
-        self.after_raft();
+        self.observe_raft_state();
         if self.node.snap().is_none_or(|snapshot| snapshot.get_metadata().index != index) {
             tracing::info!(group = %self.shared.name, index, "a snapshot is of no use any more");
             let _ = reply.send(Err(refuse("it is stale")));
             return;
         }
+
         let ready = self.node.ready();
         self.outbox.clear();
         self.orphans.retain(|(lost, _), _| *lost > index);
         let received = Some(Box::new(received));
-        self.installing = Some(Installing { ready, index, term, membership, received, reply });
+        self.installing = Some(PendingInstall { ready, index, term, membership, received, reply });
     }
 
     /// Continues with the snapshot that is being taken over. Returns whether it is still under way.
-    pub(super) fn is_installing(&mut self) -> bool {
+    pub(super) fn poll_install(&mut self) -> bool {
         let Some(installing) = &mut self.installing else { return false };
         if let Some(received) = installing.received.take() {
             // Ask to be woken, then try. Otherwise room that appears in between would wake nothing.
@@ -101,6 +105,7 @@ impl<R: Send + 'static> Driver<R> {
             }
             return true;
         }
+
         if self.shared.installed_index.load(Ordering::Acquire) != installing.index {
             return true;
         }
@@ -110,16 +115,19 @@ impl<R: Send + 'static> Driver<R> {
 
     fn finish_install(&mut self) {
         let Some(installing) = self.installing.take() else { return };
-        let Installing { mut ready, index, term, membership, reply, .. } = installing;
+        let PendingInstall { mut ready, index, term, membership, reply, .. } = installing;
         assert!(ready.take_entries().is_empty(), "entries after a snapshot come after its Ready");
+
         let hard_state = ready.hs().cloned().expect("a snapshot raises the commit index");
         self.node.mut_store().restart_at(index, term, &hard_state);
         wire::failpoint::hit("consensus_snapshot_log_reset");
         self.shared.log_reset.store(true, Ordering::Release);
+
         self.membership = membership;
         self.adopt_membership();
         self.marks.clear();
         self.advance(ready);
+
         self.shared.metrics.snapshots_installed.increment(1);
         tracing::info!(group = %self.shared.name, index, term, "a snapshot is installed");
         let _ = reply.send(Ok(()));

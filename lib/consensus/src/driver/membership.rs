@@ -1,7 +1,8 @@
 //! The driver's part in changes of membership: who may join, leave or lead, and when.
 //!
 //! ```text
-//!  change --> checked at the leader --> joint configuration --> committed --> leaving entry --> committed --> reply
+//!  change --> checked at the leader --> joint configuration --> committed
+//!         --> entry that leaves it --> committed --> reply
 //! ```
 //!
 //! A learner is added in one step, because no quorum counts it. A change of the quorum goes through
@@ -35,7 +36,7 @@ const PROMOTE_LAG_MAX: u64 = 1000;
 const TRANSFER_TIMEOUTS: u64 = 2;
 
 /// A change whose caller waits for the reply.
-pub(super) struct Changing {
+pub(super) struct PendingConfChange {
     index: u64,
     term: u64,
     is_committed: bool,
@@ -45,7 +46,7 @@ pub(super) struct Changing {
 }
 
 /// A transfer of leadership under way.
-pub(super) struct Transferring {
+pub(super) struct LeaderTransfer {
     to: u64,
     expires: u64,
     reply: Option<ChangeReply>,
@@ -58,20 +59,22 @@ impl<R: Send + 'static> Driver<R> {
             return;
         }
         let (index, term) = (self.node.raft.raft_log.last_index(), self.node.raft.term);
-        self.changing = Some(Changing { index, term, is_committed: false, is_over: false, reply });
+        self.pending_change =
+            Some(PendingConfChange { index, term, is_committed: false, is_over: false, reply });
     }
 
     fn check_change(&self, change: &MembershipChange) -> Result<(), ChangeError> {
         let refuse = |why: String| Err(ChangeError::Refused(why));
-        if !self.is_leader() || self.stop_by.is_some() {
+        if !self.is_leader() || self.stop_deadline.is_some() {
             return Err(ChangeError::NotLeader { hint: self.leader_hint() });
         }
-        if self.changing.is_some()
+        if self.pending_change.is_some()
             || self.membership.is_joint()
             || self.node.raft.has_pending_conf()
         {
             return refuse("another change of membership is under way: wait for it".to_owned());
         }
+
         let membership = &self.membership;
         match change {
             MembershipChange::AddLearner(member) => check_new(membership, member),
@@ -87,6 +90,7 @@ impl<R: Send + 'static> Driver<R> {
                          of every write; start it, or remove it"
                     ));
                 }
+
                 let last = self.node.raft.raft_log.last_index();
                 let held =
                     self.node.raft.prs().get(*raft_id).map_or(0, |progress| progress.matched);
@@ -111,6 +115,7 @@ impl<R: Send + 'static> Driver<R> {
         if !voters.contains(&raft_id) {
             return Ok(());
         }
+
         let rest: Vec<u64> = voters.iter().copied().filter(|id| *id != raft_id).collect();
         if rest.is_empty() {
             return refuse(format!("replica {raft_id} is the last voter: all data would be lost"));
@@ -138,12 +143,14 @@ impl<R: Send + 'static> Driver<R> {
                 (joint(raft_id, ConfChangeType::RemoveNode), None)
             }
         };
+
         let context = self.membership.context(added);
-        if !self.has_room_for(context.len()) {
+        if !self.has_space_for(context.len()) {
             return Err(ChangeError::Refused(
                 "the disk has no room for it: make some first".to_owned(),
             ));
         }
+
         self.node.propose_conf_change(context, change).map_err(|error| {
             ChangeError::Refused(format!(
                 "the group takes no change at the moment ({error}): try again"
@@ -155,49 +162,51 @@ impl<R: Send + 'static> Driver<R> {
     pub(super) fn leave_joint(&mut self) {
         let is_due =
             self.is_leader() && self.membership.is_joint() && !self.node.raft.has_pending_conf();
-        if is_due && self.has_room_for(0) {
+        if is_due && self.has_space_for(0) {
             // If raft is too busy to take it, the next turn tries again.
             let _ = self.node.propose_conf_change(Vec::new(), ConfChangeV2::default());
         }
     }
 
     /// Notes a committed entry, which may be the change that a caller waits for.
-    pub(super) fn note_changed(&mut self, entry: &Entry) {
+    pub(super) fn track_pending_change(&mut self, entry: &Entry) {
         let is_joint = self.membership.is_joint();
-        let Some(changing) = &mut self.changing else { return };
-        if entry.index == changing.index {
-            changing.is_committed = entry.term == changing.term
+        let Some(pending_change) = &mut self.pending_change else { return };
+        if entry.index == pending_change.index {
+            pending_change.is_committed = entry.term == pending_change.term
                 && entry.get_entry_type() == EntryType::EntryConfChangeV2;
-            if !changing.is_committed {
+            if !pending_change.is_committed {
                 // Raft logs an empty entry in place of a change that it refuses.
                 let why = "another change of membership is under way: wait for it".to_owned();
-                self.answer_change(Err(ChangeError::Refused(why)));
+                self.reply_to_change(Err(ChangeError::Refused(why)));
                 return;
             }
         }
-        changing.is_over |= changing.is_committed && !is_joint;
+
+        pending_change.is_over |= pending_change.is_committed && !is_joint;
     }
 
     /// Answers a finished change once this leader would take the next one, because it is applied
     /// then.
-    pub(super) fn settle_change(&mut self) {
-        if self.changing.as_ref().is_some_and(|changing| changing.is_over)
+    pub(super) fn complete_change(&mut self) {
+        if self.pending_change.as_ref().is_some_and(|pending_change| pending_change.is_over)
             && !self.node.raft.has_pending_conf()
         {
-            self.answer_change(Ok(()));
+            self.reply_to_change(Ok(()));
         }
     }
 
-    fn answer_change(&mut self, outcome: Result<(), ChangeError>) {
-        if let Some(changing) = self.changing.take() {
-            let _ = changing.reply.send(outcome);
+    fn reply_to_change(&mut self, outcome: Result<(), ChangeError>) {
+        if let Some(pending_change) = self.pending_change.take() {
+            let _ = pending_change.reply.send(outcome);
         }
     }
 
     /// Answers the change under way, because leadership is lost.
     pub(super) fn fail_change(&mut self) {
-        let is_over = self.changing.as_ref().is_some_and(|changing| changing.is_over);
-        self.answer_change(if is_over { Ok(()) } else { Err(ChangeError::Unknown) });
+        let is_over =
+            self.pending_change.as_ref().is_some_and(|pending_change| pending_change.is_over);
+        self.reply_to_change(if is_over { Ok(()) } else { Err(ChangeError::Unknown) });
     }
 
     /// Publishes a changed membership.
@@ -208,9 +217,13 @@ impl<R: Send + 'static> Driver<R> {
         *self.shared.membership.lock() = Arc::new(self.membership.clone());
         let former = &self.membership.former;
         self.routes.forget(former);
-        self.shared.lives.lock().forget(former);
+        self.shared.fencing.lock().forget(former);
         if former.contains(&me) {
-            tracing::warn!(group = %self.shared.name, raft_id = me, "this replica was removed from its group");
+            tracing::warn!(
+                group = %self.shared.name,
+                raft_id = me,
+                "this replica was removed from its group"
+            );
         }
         self.publish_members();
     }
@@ -222,13 +235,14 @@ impl<R: Send + 'static> Driver<R> {
             Some(ChangeError::NotLeader { hint: self.leader_hint() })
         } else if !self.membership.is_voter(to) {
             Some(ChangeError::Refused(format!("replica {to} is no voter")))
-        } else if self.transferring.is_some() {
+        } else if self.leader_transfer.is_some() {
             Some(ChangeError::Refused(
                 "another transfer of leadership is under way: wait for it".to_owned(),
             ))
         } else {
             None
         };
+
         if let Some(refusal) = refusal {
             let _ = reply.send(Err(refusal));
         } else if to == self.node.raft.id {
@@ -240,8 +254,8 @@ impl<R: Send + 'static> Driver<R> {
 
     pub(super) fn begin_transfer(&mut self, to: u64, reply: Option<ChangeReply>) {
         self.node.transfer_leader(to);
-        let expires = self.now + TRANSFER_TIMEOUTS * self.place.election_ticks as u64;
-        self.transferring = Some(Transferring { to, expires, reply });
+        let expires = self.now + TRANSFER_TIMEOUTS * self.config.election_ticks as u64;
+        self.leader_transfer = Some(LeaderTransfer { to, expires, reply });
     }
 
     /// Notes which replica leads, 0 for none. That may end a transfer.
@@ -249,20 +263,21 @@ impl<R: Send + 'static> Driver<R> {
         if leader == 0 || leader == self.node.raft.id {
             return;
         }
-        let Some(transferring) = self.transferring.take() else { return };
-        let outcome = if leader == transferring.to { Ok(()) } else { Err(ChangeError::Unknown) };
-        if let Some(reply) = transferring.reply {
+        let Some(leader_transfer) = self.leader_transfer.take() else { return };
+        let outcome = if leader == leader_transfer.to { Ok(()) } else { Err(ChangeError::Unknown) };
+        if let Some(reply) = leader_transfer.reply {
             let _ = reply.send(outcome);
         }
     }
 
     /// Hands leadership over before the end, if another voter can take it.
     pub(super) fn begin_stop(&mut self) {
-        let patience = TRANSFER_TIMEOUTS * self.place.election_ticks as u64;
-        self.stop_by = Some(self.now + patience);
-        if !self.is_leader() || self.transferring.is_some() {
+        let timeout = TRANSFER_TIMEOUTS * self.config.election_ticks as u64;
+        self.stop_deadline = Some(self.now + timeout);
+        if !self.is_leader() || self.leader_transfer.is_some() {
             return;
         }
+
         let me = self.node.raft.id;
         let voters = self.membership.conf_state.voters.iter().copied();
         let candidates = voters.filter(|id| *id != me && self.is_active(*id));
@@ -273,11 +288,11 @@ impl<R: Send + 'static> Driver<R> {
     }
 
     pub(super) fn tick_membership(&mut self) {
-        if let Some(transferring) =
-            self.transferring.take_if(|transferring| self.now >= transferring.expires)
-            && let Some(reply) = transferring.reply
+        if let Some(leader_transfer) =
+            self.leader_transfer.take_if(|leader_transfer| self.now >= leader_transfer.expires)
+            && let Some(reply) = leader_transfer.reply
         {
-            let why = format!("replica {} did not take over in time", transferring.to);
+            let why = format!("replica {} did not take over in time", leader_transfer.to);
             let _ = reply.send(Err(ChangeError::Refused(why)));
         }
     }
@@ -286,17 +301,19 @@ impl<R: Send + 'static> Driver<R> {
     /// and asks the one that is furthest ahead to lead. Raft would let it lead on, and panics when
     /// it stores or commits anything more. Raft must not be left with messages either, because this
     /// may happen in the middle of a Ready.
-    pub(super) fn leave_office(&mut self) {
+    pub(super) fn step_down_if_removed(&mut self) {
         let me = self.node.raft.id;
         if !self.is_leader() || self.membership.contains(me) {
             return;
         }
+
         let (term, committed) = (self.node.raft.term, self.node.raft.raft_log.committed);
         let voters = &self.membership.conf_state.voters;
         let held: Vec<(u64, u64)> = (self.node.raft.prs().iter())
             .filter(|(peer, _)| voters.contains(peer))
             .map(|(peer, progress)| (progress.matched, *peer))
             .collect();
+
         let message = |kind: MessageType, to: u64, commit: u64| {
             let mut message = Message { from: me, to, term, commit, ..Message::default() };
             message.set_msg_type(kind);
@@ -307,9 +324,10 @@ impl<R: Send + 'static> Driver<R> {
                 message(MessageType::MsgHeartbeat, *peer, committed.min(*matched))
             })
             .collect();
-        if let Some((_, heir)) = held.iter().max() {
-            messages.push(message(MessageType::MsgTimeoutNow, *heir, 0));
+        if let Some((_, successor)) = held.iter().max() {
+            messages.push(message(MessageType::MsgTimeoutNow, *successor, 0));
         }
+
         self.node.raft.become_follower(term, 0);
         self.send(messages);
     }
@@ -317,8 +335,8 @@ impl<R: Send + 'static> Driver<R> {
     pub(super) fn is_active(&self, raft_id: u64) -> bool {
         // Half the time after which check-quorum ends a leader without answers, because the leader
         // has to know earlier.
-        let since = self.now.saturating_sub(self.place.election_ticks as u64 / 2);
-        raft_id == self.node.raft.id || self.routes.is_heard_since(raft_id, since)
+        let since = self.now.saturating_sub(self.config.election_ticks as u64 / 2);
+        raft_id == self.node.raft.id || self.routes.has_contact_since(raft_id, since)
     }
 
     pub(super) fn publish_members(&self) {
@@ -330,7 +348,7 @@ impl<R: Send + 'static> Driver<R> {
                 member: self.routes.to(raft_id, &self.membership).unwrap_or(member).clone(),
                 role: if is_voter { MemberRole::Voter } else { MemberRole::Learner },
                 is_leader: self.node.raft.leader_id == raft_id,
-                match_index: leads.then(|| held_by(&self.node, raft_id)),
+                match_index: leads.then(|| match_index(&self.node, raft_id)),
                 is_active: leads.then(|| self.is_active(raft_id)),
             }
         };
@@ -338,7 +356,7 @@ impl<R: Send + 'static> Driver<R> {
     }
 }
 
-fn held_by(node: &RawNode<LogStore>, raft_id: u64) -> u64 {
+fn match_index(node: &RawNode<LogStore>, raft_id: u64) -> u64 {
     debug_assert!(node.raft.state == StateRole::Leader);
     node.raft.prs().get(raft_id).map_or(0, |progress| progress.matched)
 }

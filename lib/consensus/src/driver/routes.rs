@@ -1,7 +1,7 @@
 //! Where peers are, and when each was last heard.
 //!
-//! A peer that moved says so in its next packet, before any entry changes the membership. So its
-//! own word counts more.
+//! A peer that moved says so in its next packet, before any entry changes the membership. So the
+//! address in its packets has priority.
 //!
 //! Not here: who belongs to the group (see `members`), sending (the driver).
 
@@ -17,17 +17,17 @@ const PEERS_MAX: usize = 16;
 
 /// Addresses and times of peers.
 #[derive(Default)]
-pub(super) struct Routes {
+pub(super) struct PeerRoutes {
     /// Peers as they last described themselves.
     peers: BTreeMap<u64, Member>,
     /// The tick at which the last packet of each peer arrived.
-    heard: BTreeMap<u64, u64>,
+    last_contact: BTreeMap<u64, u64>,
 }
 
-impl Routes {
+impl PeerRoutes {
     /// Records that a packet of this peer arrived.
-    pub(super) fn note_heard(&mut self, raft_id: u64, now: u64) {
-        self.heard.insert(raft_id, now);
+    pub(super) fn note_contact(&mut self, raft_id: u64, now: u64) {
+        self.last_contact.insert(raft_id, now);
     }
 
     /// Takes in how a peer describes itself.
@@ -48,7 +48,7 @@ impl Routes {
     }
 
     /// Whether a packet of this peer arrived at this tick or later.
-    pub(super) fn is_heard_since(&self, raft_id: u64, tick: u64) -> bool {
-        self.heard.get(&raft_id).is_some_and(|at| *at >= tick)
+    pub(super) fn has_contact_since(&self, raft_id: u64, tick: u64) -> bool {
+        self.last_contact.get(&raft_id).is_some_and(|at| *at >= tick)
     }
 }

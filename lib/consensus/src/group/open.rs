@@ -24,10 +24,10 @@ use raft::eraftpb::HardState;
 use tokio::runtime;
 use tokio::sync::mpsc;
 
-use super::{Group, GroupStatus, Handle};
-use crate::apply::{Applier, ApplyInput, Pace};
+use super::{Group, GroupInner, GroupStatus};
+use crate::apply::{Applier, ApplyInput, CheckpointSchedule};
 use crate::config::GroupConfig;
-use crate::driver::{APPLY_INBOX, Driver, Place, Room};
+use crate::driver::{APPLY_INBOX, AdmissionControl, Driver, DriverConfig};
 use crate::error::OpenError;
 use crate::incoming::IncomingConfig;
 use crate::log::{Log, LogConfig, SegmentedLog};
@@ -35,13 +35,13 @@ use crate::logger::raft_logger;
 use crate::machine::StateMachine;
 use crate::marker::note_name;
 use crate::members::Membership;
-use crate::replica::{Replica, io_error};
+use crate::quarantine;
+use crate::replica::{ReplicaDir, io_error};
 use crate::salvage::open_log;
-use crate::shared::{Input, Shared};
-use crate::space::{RESERVE, Reserve};
-use crate::state::{Progress, StateConfig, StateFile};
+use crate::shared::{DriverInput, GroupShared};
+use crate::space::{RESERVE, SpaceReserve};
+use crate::state::{AppliedProgress, StateConfig, StateFile};
 use crate::storage::LogStore;
-use crate::unsound;
 
 /// The maximum bytes of entries in one message to a peer.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
@@ -65,22 +65,25 @@ const INFLIGHT_MAX: usize = 256;
 const APPLY_TICKS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(50)..=Duration::from_secs(1);
 
-/// Places in the raft thread's inbox for other inputs than proposals: wake-ups and a stop.
+/// Slots in the raft thread's inbox for inputs other than proposals, such as wake-ups and a stop.
 const INBOX_EXTRA: usize = 1024;
 
 /// What opening found.
-pub(super) struct Opened {
-    replica: Replica,
-    reserve: Arc<Reserve>,
+pub(super) struct RecoveredReplica {
+    replica: ReplicaDir,
+    reserve: Arc<SpaceReserve>,
     state: StateFile,
-    progress: Progress,
+    progress: AppliedProgress,
     log: SegmentedLog,
 }
 
 /// Opens the files in the directory, or creates them, and brings state and log together.
-pub(super) fn recover<M: StateMachine>(config: &GroupConfig) -> Result<Opened, OpenError> {
-    let replica = Replica::lock(&config.disk)?;
-    unsound::refuse(&*config.disk, config.raft_id)?;
+pub(super) fn recover<M: StateMachine>(
+    config: &GroupConfig,
+) -> Result<RecoveredReplica, OpenError> {
+    let replica = ReplicaDir::lock(&config.disk)?;
+    quarantine::refuse(&*config.disk, config.raft_id)?;
+
     let note = note_name(&config.name, config.raft_id, config.incarnation);
     if !replica.exists()? {
         if let Some(marker) = &config.marker
@@ -90,20 +93,26 @@ pub(super) fn recover<M: StateMachine>(config: &GroupConfig) -> Result<Opened, O
         }
         replica.create(config.identity(), || create_files::<M>(config))?;
     }
+
     let is_identified = replica.check(config.identity())?;
     let reserve = open_reserve(config)?;
     let (state, mut progress) = StateFile::open(&state_config::<M>(config, &reserve))?;
     if !is_identified {
-        tracing::warn!(group = %config.name, "the identity file was damaged, and is written again from the state");
+        tracing::warn!(
+            group = %config.name,
+            "the identity file was damaged, and is written again from the state"
+        );
         replica.write_identity(config.identity())?;
     }
+
     let mut log = open_log(&log_config(config, &progress), config.raft_id, &progress)?;
-    take_over(&config.dir(), &state, &mut log, &mut progress)?;
-    check_fit(&replica, &log, &progress)?;
+    finish_snapshot_install(&config.dir(), &state, &mut log, &mut progress)?;
+    check_log_continues_state(&replica, &log, &progress)?;
+
     if let Some(marker) = &config.marker {
         marker.set(&note)?;
     }
-    Ok(Opened { replica, reserve, state, progress, log })
+    Ok(RecoveredReplica { replica, reserve, state, progress, log })
 }
 
 fn create_files<M: StateMachine>(config: &GroupConfig) -> Result<(), OpenError> {
@@ -113,18 +122,18 @@ fn create_files<M: StateMachine>(config: &GroupConfig) -> Result<(), OpenError> 
 }
 
 pub(crate) fn create_log(config: &GroupConfig) -> Result<(), OpenError> {
-    SegmentedLog::create(log_config(config, &Progress::default()))?;
+    SegmentedLog::create(log_config(config, &AppliedProgress::default()))?;
     Ok(())
 }
 
-pub(crate) fn open_reserve(config: &GroupConfig) -> Result<Arc<Reserve>, OpenError> {
-    let opened = Reserve::open(&config.disk, config.reserve_bytes);
+pub(crate) fn open_reserve(config: &GroupConfig) -> Result<Arc<SpaceReserve>, OpenError> {
+    let opened = SpaceReserve::open(&config.disk, config.reserve_bytes);
     Ok(Arc::new(opened.map_err(io_error("open", &*config.disk, RESERVE))?))
 }
 
 pub(crate) fn state_config<M: StateMachine>(
     config: &GroupConfig,
-    reserve: &Arc<Reserve>,
+    reserve: &Arc<SpaceReserve>,
 ) -> StateConfig {
     StateConfig {
         group: config.name.clone(),
@@ -137,7 +146,7 @@ pub(crate) fn state_config<M: StateMachine>(
     }
 }
 
-pub(crate) fn log_config(config: &GroupConfig, progress: &Progress) -> LogConfig {
+pub(crate) fn log_config(config: &GroupConfig, progress: &AppliedProgress) -> LogConfig {
     LogConfig {
         disk: Arc::clone(&config.disk),
         identity: config.identity(),
@@ -150,11 +159,11 @@ pub(crate) fn log_config(config: &GroupConfig, progress: &Progress) -> LogConfig
 
 /// Finishes the takeover of a snapshot that a crash interrupted after the state was replaced. The
 /// log is reset if it does not hold the entry that the rows end with. Then the mark is removed.
-fn take_over(
+fn finish_snapshot_install(
     dir: &Path,
     state: &StateFile,
     log: &mut SegmentedLog,
-    progress: &mut Progress,
+    progress: &mut AppliedProgress,
 ) -> Result<(), OpenError> {
     if !progress.installed {
         return Ok(());
@@ -163,13 +172,18 @@ fn take_over(
     if log.term(index) != Some(term) || log.first_index() > index + 1 {
         log.reset(index, term)?;
     }
+
     let cleared = state.clear_installed(progress);
     cleared.map_err(|source| OpenError::of_recovery(dir.to_owned(), source))
 }
 
 /// Checks that the log continues the state.
-fn check_fit(replica: &Replica, log: &dyn Log, progress: &Progress) -> Result<(), OpenError> {
-    let Progress { applied_index, applied_term, .. } = *progress;
+fn check_log_continues_state(
+    replica: &ReplicaDir,
+    log: &dyn Log,
+    progress: &AppliedProgress,
+) -> Result<(), OpenError> {
+    let AppliedProgress { applied_index, applied_term, .. } = *progress;
     if log.first_index() > applied_index + 1 {
         let what = format!(
             "the state ends at entry {applied_index}, the log begins at {}",
@@ -177,6 +191,7 @@ fn check_fit(replica: &Replica, log: &dyn Log, progress: &Progress) -> Result<()
         );
         return Err(replica.damaged("log", what));
     }
+
     if log.term(applied_index) != Some(applied_term) {
         let what = format!(
             "the state holds entry {applied_index} of term {applied_term}, the log ends at {} \
@@ -193,9 +208,9 @@ fn check_fit(replica: &Replica, log: &dyn Log, progress: &Progress) -> Result<()
 pub(super) fn start<M: StateMachine>(
     config: GroupConfig,
     mut machine: M,
-    opened: Opened,
+    opened: RecoveredReplica,
 ) -> Result<Group<M>, OpenError> {
-    let Opened { replica, reserve, state, progress, log } = opened;
+    let RecoveredReplica { replica, reserve, state, progress, log } = opened;
     let recover = |source| OpenError::of_recovery(config.dir(), source);
     let view = state.view().map_err(recover)?;
     machine.recovered(&view).map_err(recover)?;
@@ -210,9 +225,10 @@ pub(super) fn start<M: StateMachine>(
         membership.members.insert(config.raft_id, me.clone());
     }
     let alone = membership.is_alone(config.raft_id);
+
     let database = Arc::clone(state.database());
     let disk = Arc::clone(&config.disk);
-    let shared = Arc::new(Shared::new(
+    let shared = Arc::new(GroupShared::new(
         &config.name,
         config.raft_id,
         disk,
@@ -222,6 +238,7 @@ pub(super) fn start<M: StateMachine>(
         membership,
     ));
     shared.alone.store(alone, Ordering::Release);
+
     let node = make_node(&config, log, &progress)?;
     let (raft_sender, raft_inbox) = mpsc::channel(config.proposals_max + INBOX_EXTRA);
     let (apply_sender, apply_inbox) = mpsc::channel(APPLY_INBOX);
@@ -231,7 +248,7 @@ pub(super) fn start<M: StateMachine>(
         progress,
         raft: raft_sender.downgrade(),
         shared: Arc::clone(&shared),
-        pace: Pace::new(config.checkpoint_interval, config.checkpoint_rows),
+        schedule: CheckpointSchedule::new(config.checkpoint_interval, config.checkpoint_rows),
         mark_entries: config.state_hash_entries,
         changes: std::collections::VecDeque::new(),
     };
@@ -245,13 +262,13 @@ pub(super) fn start<M: StateMachine>(
         // While rows arrive, a follower's log must still find room for whatever it needs.
         config.disk_free_min_bytes + config.log_segment_bytes,
     );
-    let room = Room::new(
+    let admission = AdmissionControl::new(
         reserve,
         config.disk_free_min_bytes,
         config.log_segment_bytes,
         config.batch_bytes_max(),
     );
-    let place = Place {
+    let driver_config = DriverConfig {
         me,
         cluster_id: config.cluster_id,
         transport: config.transport.clone(),
@@ -259,21 +276,29 @@ pub(super) fn start<M: StateMachine>(
         election_ticks: ELECTION_TICKS,
         log_keep_entries: config.log_keep_entries,
     };
-    let driver =
-        Driver::new(node, raft_sender.downgrade(), apply_sender, Arc::clone(&shared), room, place);
+    let driver = Driver::new(
+        node,
+        raft_sender.downgrade(),
+        apply_sender,
+        Arc::clone(&shared),
+        admission,
+        driver_config,
+    );
     if !config.tick.is_zero() {
-        actor::ticks(raft_sender.downgrade(), config.tick, || Input::Tick);
+        actor::ticks(raft_sender.downgrade(), config.tick, || DriverInput::Tick);
     }
     start_driver(&config, driver, raft_inbox, raft_sender.clone(), replica)?;
+
     // The driver begins when it is first called, and it is called when its inbox has an input.
-    let _ = raft_sender.try_send(Input::Wake);
+    let _ = raft_sender.try_send(DriverInput::Wake);
     tracing::info!(
         group = %config.name,
         checkpoint_index = status.checkpoint_index,
         log_last_index = status.log_last_index,
         "opened"
     );
-    let handle = Handle {
+
+    let handle = GroupInner {
         shared,
         inbox: raft_sender,
         proposals_max: config.proposals_max,
@@ -289,16 +314,17 @@ pub(super) fn start<M: StateMachine>(
 fn start_driver<R: Send + 'static>(
     config: &GroupConfig,
     driver: Driver<R>,
-    inbox: mpsc::Receiver<Input<R>>,
-    own: mpsc::Sender<Input<R>>,
-    replica: Replica,
+    inbox: mpsc::Receiver<DriverInput<R>>,
+    own: mpsc::Sender<DriverInput<R>>,
+    replica: ReplicaDir,
 ) -> Result<(), OpenError> {
     let shared = driver.shared();
     // Its own sender keeps the loop alive after the last handle is dropped. So the directory stays
     // locked until the apply thread has closed the state.
     let mut running = Some((driver, replica, own));
     let mut begun = false;
-    let step = move |inputs: &mut Vec<Input<R>>| {
+
+    let step = move |inputs: &mut Vec<DriverInput<R>>| {
         let Some((driver, ..)) = &mut running else { return ControlFlow::Break(()) };
         if !std::mem::replace(&mut begun, true) {
             driver.begin();
@@ -311,7 +337,8 @@ fn start_driver<R: Send + 'static>(
         }
         flow
     };
-    actor::start(&format!("{}-raft", config.name), inbox, step).map_err(no_thread(config))?;
+
+    actor::start(&format!("{}-raft", config.name), inbox, step).map_err(spawn_error(config))?;
     Ok(())
 }
 
@@ -319,7 +346,7 @@ fn start_applier<M: StateMachine>(
     config: &GroupConfig,
     applier: Applier<M>,
     inbox: mpsc::Receiver<ApplyInput<M::Reply>>,
-    raft: mpsc::WeakSender<Input<M::Reply>>,
+    raft: mpsc::WeakSender<DriverInput<M::Reply>>,
 ) -> Result<(), OpenError> {
     let shared = Arc::clone(&applier.shared);
     let mut running = Some(applier);
@@ -332,21 +359,22 @@ fn start_applier<M: StateMachine>(
             running = None;
             shared.applier_ended.store(true, Ordering::Release);
             if let Some(raft) = raft.upgrade() {
-                let _ = raft.try_send(Input::Wake);
+                let _ = raft.try_send(DriverInput::Wake);
             }
         }
         flow
     };
-    actor::start(&format!("{}-apply", config.name), inbox, step).map_err(no_thread(config))?;
+
+    actor::start(&format!("{}-apply", config.name), inbox, step).map_err(spawn_error(config))?;
     Ok(())
 }
 
-fn no_thread(config: &GroupConfig) -> impl FnOnce(std::io::Error) -> OpenError {
+fn spawn_error(config: &GroupConfig) -> impl FnOnce(std::io::Error) -> OpenError {
     let path = config.dir();
     move |source| OpenError::Io { action: "start a thread for", path, source }
 }
 
-fn status_at_start(log: &dyn Log, progress: &Progress) -> GroupStatus {
+fn status_at_start(log: &dyn Log, progress: &AppliedProgress) -> GroupStatus {
     GroupStatus {
         term: log.hard_state().term,
         vote: log.hard_state().vote,
@@ -365,7 +393,7 @@ fn status_at_start(log: &dyn Log, progress: &Progress) -> GroupStatus {
 fn make_node(
     config: &GroupConfig,
     log: SegmentedLog,
-    progress: &Progress,
+    progress: &AppliedProgress,
 ) -> Result<RawNode<LogStore>, OpenError> {
     let raft_config = raft::Config {
         id: config.raft_id,
@@ -380,11 +408,13 @@ fn make_node(
         max_committed_size_per_ready: READY_BYTES_MAX,
         ..raft::Config::default()
     };
+
     let found = log.hard_state();
     // The commit index is not synced for its own sake, but everything that was applied was
     // committed.
     let commit = found.commit.max(progress.applied_index);
     let hard_state = HardState { commit, ..found.clone() };
+
     let store = LogStore::new(&config.name, Box::new(log), hard_state, progress.conf_state.clone());
     RawNode::new(&raft_config, store, &raft_logger())
         .map_err(|error| OpenError::Config(error.to_string()))

@@ -16,7 +16,7 @@ use platform::disk::{BlockFile, DiskIo, OpenMode, write_zeros};
 use raft::eraftpb::HardState;
 use uuid::Uuid;
 
-use super::record::Stamp;
+use super::record::SegmentStamp;
 use crate::error::LogError;
 use crate::space::is_full;
 
@@ -35,17 +35,17 @@ const HEADER_USED: usize = 112;
 const PREPARING: &str = "preparing";
 const SPARE_PREFIX: &str = "spare.";
 const SEGMENT_PREFIX: &str = "log.";
-const ANEW: &str = "anew";
+const REBUILT: &str = "anew";
 const DAMAGED_PREFIX: &str = "damaged.";
 
 /// The replica that a log belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Identity {
+pub(crate) struct ReplicaIdentity {
     pub(crate) cluster_id: Uuid,
     pub(crate) raft_id: u64,
 }
 
-impl std::fmt::Display for Identity {
+impl std::fmt::Display for ReplicaIdentity {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "replica {} of cluster {}", self.raft_id, self.cluster_id)
     }
@@ -60,12 +60,13 @@ impl std::fmt::Display for Identity {
 ///  16  cluster id, 16 bytes      80  vote, u64       > as they were when the segment began
 ///  32  raft id, u64              88  commit, u64    /
 ///  40  epoch, u64                96  segment size, u64
-///  48  first record number, u64 104  salt, u32; 108  crc32c of bytes 0 to 107, u32; then zeros to 4096
+///  48  first record number, u64 104  salt, u32
+///                               108  crc32c of bytes 0 to 107, u32; then zeros to 4096
 /// ```
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct SegmentHeader {
-    pub(crate) identity: Identity,
-    pub(crate) stamp: Stamp,
+    pub(crate) identity: ReplicaIdentity,
+    pub(crate) stamp: SegmentStamp,
     pub(crate) first_number: u64,
     pub(crate) base_index: u64,
     pub(crate) base_term: u64,
@@ -94,6 +95,7 @@ impl SegmentHeader {
             out.extend_from_slice(&word.to_le_bytes());
         }
         out.extend_from_slice(&self.stamp.salt.to_le_bytes());
+
         out.extend_from_slice(&crc_fast::crc32_iscsi(&out).to_le_bytes());
         debug_assert_eq!(out.len(), HEADER_USED);
         out.resize(SEGMENT_HEADER_SIZE as usize, 0);
@@ -102,10 +104,11 @@ impl SegmentHeader {
 
     /// Decodes a header. Checks the format before the CRC, so that a later version's header is
     /// reported as such.
-    pub(crate) fn decode(bytes: &[u8]) -> Result<SegmentHeader, BadHeader> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<SegmentHeader, SegmentHeaderError> {
         if bytes.len() < SEGMENT_HEADER_SIZE as usize || bytes[..8] != *MAGIC {
-            return Err(BadHeader::Damaged);
+            return Err(SegmentHeaderError::Damaged);
         }
+
         let crc =
             u32::from_le_bytes(bytes[HEADER_USED - 4..HEADER_USED].try_into().expect("four bytes"));
         let intact = crc == crc_fast::crc32_iscsi(&bytes[..HEADER_USED - 4]);
@@ -117,24 +120,25 @@ impl SegmentHeader {
             let is_known = crc == crc_fast::crc32_iscsi(&known);
             let is_newer = intact || format > LOG_FORMAT && format < 1 << 16;
             return Err(if is_newer && !is_known {
-                BadHeader::Format(format)
+                SegmentHeaderError::Format(format)
             } else {
-                BadHeader::Damaged
+                SegmentHeaderError::Damaged
             });
         }
         if !intact {
-            return Err(BadHeader::Damaged);
+            return Err(SegmentHeaderError::Damaged);
         }
+
         let word =
             |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let hard_state =
             HardState { term: word(72), vote: word(80), commit: word(88), ..HardState::default() };
         Ok(SegmentHeader {
-            identity: Identity {
+            identity: ReplicaIdentity {
                 cluster_id: Uuid::from_slice(&bytes[16..32]).expect("sixteen bytes"),
                 raft_id: word(32),
             },
-            stamp: Stamp {
+            stamp: SegmentStamp {
                 epoch: word(40),
                 salt: u32::from_le_bytes(bytes[104..108].try_into().expect("four bytes")),
             },
@@ -149,14 +153,14 @@ impl SegmentHeader {
 
 /// Why a header does not decode.
 #[derive(Debug, PartialEq)]
-pub(crate) enum BadHeader {
+pub(crate) enum SegmentHeaderError {
     Damaged,
     Format(u32),
 }
 
 /// The log's files on a disk.
 #[derive(Debug, Default)]
-pub(crate) struct Listing {
+pub(crate) struct LogFiles {
     /// Segments by ascending epoch.
     pub(crate) segments: Vec<(u64, String)>,
     pub(crate) spares: Vec<String>,
@@ -166,14 +170,14 @@ pub(crate) struct Listing {
 /// descriptor. A process may have none for a while, and a log that cannot be written ends the
 /// process.
 #[derive(Debug)]
-pub(crate) struct Spare {
+pub(crate) struct SpareSegment {
     pub(crate) name: String,
     pub(crate) file: Arc<dyn BlockFile>,
 }
 
 /// Lists the log's files and removes a spare that was never finished.
-pub(crate) fn list(disk: &dyn DiskIo) -> Result<Listing, LogError> {
-    let mut listing = Listing::default();
+pub(crate) fn list(disk: &dyn DiskIo) -> Result<LogFiles, LogError> {
+    let mut listing = LogFiles::default();
     for name in disk.list().map_err(io_error("list", disk, ""))? {
         if name == PREPARING {
             disk.remove(&name).map_err(io_error("remove", disk, &name))?;
@@ -187,6 +191,7 @@ pub(crate) fn list(disk: &dyn DiskIo) -> Result<Listing, LogError> {
             listing.segments.push((epoch, name));
         }
     }
+
     listing.segments.sort();
     listing.spares.sort();
     Ok(listing)
@@ -194,7 +199,7 @@ pub(crate) fn list(disk: &dyn DiskIo) -> Result<Listing, LogError> {
 
 /// Returns whether a file of this name belongs to the log.
 pub(crate) fn is_log_file(name: &str) -> bool {
-    [PREPARING, ANEW].contains(&name)
+    [PREPARING, REBUILT].contains(&name)
         || name.starts_with(SPARE_PREFIX)
         || name.starts_with(SEGMENT_PREFIX)
 }
@@ -221,13 +226,17 @@ pub(crate) fn open_as_stored(
 }
 
 /// Makes a zero-filled spare that is durable under its name.
-pub(crate) fn prepare_spare(disk: &dyn DiskIo, segment_bytes: u64) -> Result<Spare, LogError> {
+pub(crate) fn prepare_spare(
+    disk: &dyn DiskIo,
+    segment_bytes: u64,
+) -> Result<SpareSegment, LogError> {
     let outcome = fill_with_zeros(disk, segment_bytes).and_then(|file| {
         let name = unused_spare_name(disk)?;
         disk.rename(PREPARING, &name)?;
         disk.sync_names()?;
-        Ok(Spare { name, file })
+        Ok(SpareSegment { name, file })
     });
+
     outcome.map_err(|source| {
         let _ = disk.remove(PREPARING);
         if is_full(&source) {
@@ -247,11 +256,11 @@ pub(crate) fn retire_segment(
     name: &str,
     epoch: u64,
     file: Arc<dyn BlockFile>,
-) -> Result<Spare, LogError> {
+) -> Result<SpareSegment, LogError> {
     let spare = format!("{SPARE_PREFIX}{epoch:016x}");
     disk.rename(name, &spare).map_err(io_error("rename", disk, name))?;
     disk.sync_names().map_err(io_error("sync", disk, ""))?;
-    Ok(Spare { name: spare, file })
+    Ok(SpareSegment { name: spare, file })
 }
 
 pub(crate) fn remove_segment(disk: &dyn DiskIo, name: &str) -> Result<(), LogError> {
@@ -273,13 +282,14 @@ pub(crate) fn promote_spare(
 
 /// Makes the only segment of a new log, with at least `size` bytes. It is durable but not in its
 /// place yet. `fill` gets the size and returns the first bytes of the file.
-pub(crate) fn prepare_anew(
+pub(crate) fn prepare_rebuilt(
     disk: &dyn DiskIo,
     size: u64,
     fill: impl FnOnce(u64) -> Vec<u8>,
 ) -> Result<(), LogError> {
     let length =
         |name: &str| open_file(disk, name)?.length().map_err(io_error("look at", disk, name));
+
     // There is a spare even when the disk is full. Its old records have other epochs, so they are
     // ignored.
     let mut chosen = None;
@@ -294,29 +304,32 @@ pub(crate) fn prepare_anew(
         Some(chosen) => chosen,
         None => (prepare_spare(disk, size)?.name, size),
     };
+
     disk.rename(&spare, PREPARING).map_err(io_error("rename", disk, &spare))?;
     let file = open_file(disk, PREPARING)?;
     file.write_at(0, &[&fill(size)]).map_err(io_error("write", disk, PREPARING))?;
     file.sync_all().map_err(io_error("sync", disk, PREPARING))?;
-    disk.rename(PREPARING, ANEW).map_err(io_error("rename", disk, PREPARING))?;
+    disk.rename(PREPARING, REBUILT).map_err(io_error("rename", disk, PREPARING))?;
     disk.sync_names().map_err(io_error("sync", disk, ""))
 }
 
 /// Replaces a damaged log by the new one, if there is one. Returns the names under which the
 /// damaged segments are kept. If a crash interrupts it, the next call finishes.
-pub(crate) fn adopt_anew(disk: &dyn DiskIo) -> Result<Vec<String>, LogError> {
-    if !disk.list().map_err(io_error("list", disk, ""))?.iter().any(|name| name == ANEW) {
+pub(crate) fn adopt_rebuilt(disk: &dyn DiskIo) -> Result<Vec<String>, LogError> {
+    if !disk.list().map_err(io_error("list", disk, ""))?.iter().any(|name| name == REBUILT) {
         return Ok(Vec::new());
     }
-    let bytes = open_file(disk, ANEW)?.read_at(0, SEGMENT_HEADER_SIZE as usize);
-    let bytes = bytes.map_err(io_error("read", disk, ANEW))?;
+
+    let bytes = open_file(disk, REBUILT)?.read_at(0, SEGMENT_HEADER_SIZE as usize);
+    let bytes = bytes.map_err(io_error("read", disk, REBUILT))?;
     let epoch = match SegmentHeader::decode(&bytes) {
         Ok(header) => header.stamp.epoch,
         Err(_) => {
-            let what = format!("the header of {ANEW} is unreadable");
+            let what = format!("the header of {REBUILT} is unreadable");
             return Err(LogError::Damaged { dir: PathBuf::from(disk.name()), what });
         }
     };
+
     let mut kept = Vec::new();
     for (epoch, name) in list(disk)?.segments {
         let aside = format!("{DAMAGED_PREFIX}{epoch:016x}");
@@ -324,7 +337,8 @@ pub(crate) fn adopt_anew(disk: &dyn DiskIo) -> Result<Vec<String>, LogError> {
         kept.push(aside);
     }
     disk.sync_names().map_err(io_error("sync", disk, ""))?;
-    promote_spare(disk, ANEW, epoch)?;
+
+    promote_spare(disk, REBUILT, epoch)?;
     Ok(kept)
 }
 
@@ -362,8 +376,11 @@ mod tests {
 
     fn header() -> SegmentHeader {
         SegmentHeader {
-            identity: Identity { cluster_id: Uuid::from_u128(0x0102_0304_0506_0708), raft_id: 1 },
-            stamp: Stamp { epoch: 3, salt: 0xfeed_f00d },
+            identity: ReplicaIdentity {
+                cluster_id: Uuid::from_u128(0x0102_0304_0506_0708),
+                raft_id: 1,
+            },
+            stamp: SegmentStamp { epoch: 3, salt: 0xfeed_f00d },
             first_number: 77,
             base_index: 50,
             base_term: 2,
@@ -391,15 +408,16 @@ mod tests {
             bytes[at] ^= 0x40;
             assert!(SegmentHeader::decode(&bytes).is_err(), "byte {at}");
         }
+
         let mut newer = header().encode();
         newer[8] = 2;
         assert_eq!(
             SegmentHeader::decode(&newer),
-            Err(BadHeader::Damaged),
+            Err(SegmentHeaderError::Damaged),
             "only the format was flipped"
         );
         newer[13] = 0;
-        assert_eq!(SegmentHeader::decode(&newer), Err(BadHeader::Format(2)));
-        assert_eq!(SegmentHeader::decode(&[]), Err(BadHeader::Damaged));
+        assert_eq!(SegmentHeader::decode(&newer), Err(SegmentHeaderError::Format(2)));
+        assert_eq!(SegmentHeader::decode(&[]), Err(SegmentHeaderError::Damaged));
     }
 }

@@ -17,10 +17,10 @@ use raft::eraftpb::{Entry, HardState};
 
 use crate::error::LogError;
 
-pub(crate) use files::{Identity, is_log_file, open_as_stored};
+pub(crate) use files::{ReplicaIdentity, is_log_file, open_as_stored};
 pub(crate) use record::entry_record_size;
 pub(crate) use segmented::{LogConfig, SegmentedLog};
-pub(crate) use survey::Survey;
+pub(crate) use survey::LogSurvey;
 
 /// The maximum number of rows that are changed between two checkpoints: some two seconds of replay
 /// at a start, and as much as a cache holds dirty. So the log is at most this much ahead of the

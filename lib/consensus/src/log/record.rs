@@ -1,11 +1,11 @@
 //! Records: the format of everything in a segment behind its header.
 //!
 //! ```text
-//!  0        4        8                16               24               32
-//!  +--------+--------+----------------+----------------+----------------+---------------+-----------+
-//!  | crc    | length | segment epoch  | record number  | synced number  | payload       | 0 to 7 x  |
-//!  | u32    | u32    | u64            | u64            | u64            | length bytes  | zero      |
-//!  +--------+--------+----------------+----------------+----------------+---------------+-----------+
+//!  0     4        8               16              24              32
+//!  +-----+--------+---------------+---------------+---------------+--------------+----------+
+//!  | crc | length | segment epoch | record number | synced number | payload      | 0 to 7 x |
+//!  | u32 | u32    | u64           | u64           | u64           | length bytes | zero     |
+//!  +-----+--------+---------------+---------------+---------------+--------------+----------+
 //! ```
 //!
 //! All integers are little-endian; records start at multiples of 8. The CRC32C covers everything
@@ -58,7 +58,7 @@ pub(crate) enum Record<'a> {
 
 /// A record found in a segment.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Found<'a> {
+pub(crate) struct DecodedRecord<'a> {
     pub(crate) number: u64,
     pub(crate) synced: u64,
     pub(crate) record: Record<'a>,
@@ -68,7 +68,7 @@ pub(crate) struct Found<'a> {
 
 /// What every record of a segment carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub(crate) struct SegmentStamp {
     pub(crate) epoch: u64,
     pub(crate) salt: u32,
 }
@@ -107,7 +107,7 @@ impl<'a> Record<'a> {
     }
 
     /// Appends the record to `out`, whose length must be a multiple of 8.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>, stamp: Stamp, number: u64, synced: u64) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>, stamp: SegmentStamp, number: u64, synced: u64) {
         let start = out.len();
         debug_assert_eq!(start % 8, 0, "records are aligned");
         out.extend_from_slice(&[0; 8]);
@@ -146,12 +146,13 @@ impl<'a> Record<'a> {
 }
 
 /// Decodes the record at the start of `bytes`. Returns `None` if there is none with this stamp.
-pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<Found<'_>> {
+pub(crate) fn decode(bytes: &[u8], stamp: SegmentStamp) -> Option<DecodedRecord<'_>> {
     // The epoch comes first, so that a scan over a recycled or zero-filled tail costs one
     // comparison per position.
     if bytes.len() < RECORD_HEADER_SIZE || word(bytes, 8) != stamp.epoch {
         return None;
     }
+
     let length = u32_at(bytes, 4) as usize;
     let payload = bytes.get(RECORD_HEADER_SIZE..)?.get(..length)?;
     if crc_fast::crc32_iscsi(&bytes[4..RECORD_HEADER_SIZE + length]) ^ stamp.salt
@@ -159,7 +160,8 @@ pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<Found<'_>> {
     {
         return None;
     }
-    Some(Found {
+
+    Some(DecodedRecord {
         number: word(bytes, 16),
         synced: word(bytes, 24),
         record: decode_payload(payload)?,
@@ -266,7 +268,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 mod tests {
     use super::*;
 
-    const STAMP: Stamp = Stamp { epoch: 7, salt: 0x5a17_5a17 };
+    const STAMP: SegmentStamp = SegmentStamp { epoch: 7, salt: 0x5a17_5a17 };
 
     fn encoded(record: &Record<'_>) -> Vec<u8> {
         let mut out = Vec::new();
@@ -314,6 +316,7 @@ mod tests {
                  64000000000000000400000000000000",
             ),
         ];
+
         for (record, expected) in cases {
             let bytes = encoded(record);
             let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -337,7 +340,8 @@ mod tests {
         for size in 0..RECORD_HEADER_SIZE + ENTRY_HEADER_SIZE + 5 {
             assert_eq!(decode(&bytes[..size], STAMP), None);
         }
-        assert_eq!(decode(&bytes, Stamp { epoch: 8, ..STAMP }), None);
-        assert_eq!(decode(&bytes, Stamp { salt: 1, ..STAMP }), None);
+
+        assert_eq!(decode(&bytes, SegmentStamp { epoch: 8, ..STAMP }), None);
+        assert_eq!(decode(&bytes, SegmentStamp { salt: 1, ..STAMP }), None);
     }
 }

@@ -15,9 +15,9 @@
 //!
 //! **Opening** reads every segment in order. A segment ends at its seal. The last one ends at the
 //! first bytes that are not the expected record. If a later record says that they were durable,
-//! they are damaged, and the log is refused. Otherwise a crash left them of an unfinished batch,
-//! and they are cut. After a cut the record numbers jump, so that garbage behind the cut never
-//! continues the log.
+//! they are damaged, and the log is refused. Otherwise they belong to a batch that a crash
+//! interrupted, and they are cut. After a cut the record numbers jump, so that garbage behind the
+//! cut never continues the log.
 //!
 //! **A full disk** must not stop an append halfway. So a spare is always made in advance, and
 //! [`Log::admit`] says before anything is proposed whether the records will fit.
@@ -41,18 +41,19 @@ use raft::eraftpb::{Entry, HardState};
 
 use super::Log;
 use super::files::{
-    BadHeader, Identity, LOG_FORMAT, SEGMENT_HEADER_SIZE, SegmentHeader, Spare, adopt_anew,
-    io_error, list, open_as_stored, open_file, prepare_spare, promote_spare, remove_segment,
-    retire_segment,
+    LOG_FORMAT, ReplicaIdentity, SEGMENT_HEADER_SIZE, SegmentHeader, SegmentHeaderError,
+    SpareSegment, adopt_rebuilt, io_error, list, open_as_stored, open_file, prepare_spare,
+    promote_spare, remove_segment, retire_segment,
 };
 use super::record::{
-    CONTROL_RECORD_SIZE, Found, RECORD_HEADER_SIZE, Record, Stamp, claimed_size, decode, to_entry,
+    CONTROL_RECORD_SIZE, DecodedRecord, RECORD_HEADER_SIZE, Record, SegmentStamp, claimed_size,
+    decode, to_entry,
 };
 use crate::error::LogError;
 
 /// Bytes kept free in each segment for records that are not entries: truncate, hard state, opened
 /// and seal.
-pub(super) const CONTROL_ROOM: u64 = 4 * CONTROL_RECORD_SIZE;
+pub(super) const CONTROL_RESERVE_BYTES: u64 = 4 * CONTROL_RECORD_SIZE;
 
 /// The maximum number of spares: one for the next roll, and one that a burst left. Others are
 /// removed.
@@ -69,7 +70,7 @@ const PREPARE_RETRY_NS: u64 = 500_000_000;
 #[derive(Debug, Clone)]
 pub(crate) struct LogConfig {
     pub(crate) disk: Arc<dyn DiskIo>,
-    pub(crate) identity: Identity,
+    pub(crate) identity: ReplicaIdentity,
     /// Size of new segments. Existing ones keep theirs.
     pub(crate) segment_bytes: u64,
     /// Names the thread that prepares segments.
@@ -82,9 +83,9 @@ pub(crate) struct LogConfig {
 pub(crate) struct SegmentedLog {
     config: LogConfig,
     /// Oldest first. The last one is being written. Never empty.
-    segments: VecDeque<Segment>,
-    spares: Vec<Spare>,
-    preparer: Option<Preparer>,
+    segments: VecDeque<LogSegment>,
+    spares: Vec<SpareSegment>,
+    preparer: Option<SparePreparer>,
     /// A spare is being made.
     preparing: bool,
     prepare_failed_ns: Option<u64>,
@@ -96,15 +97,15 @@ pub(crate) struct SegmentedLog {
     unsynced: bool,
     next_number: u64,
     synced_number: u64,
-    terms: Terms,
+    terms: TermIndex,
     last_index: u64,
     hard_state: HardState,
     rolls: u64,
 }
 
 /// One segment and where its entries are.
-struct Segment {
-    stamp: Stamp,
+struct LogSegment {
+    stamp: SegmentStamp,
     capacity: u64,
     name: String,
     file: Arc<dyn BlockFile>,
@@ -117,14 +118,14 @@ struct Segment {
 }
 
 /// Makes spares on a thread of its own, because zero-filling one takes longer than a commit may.
-struct Preparer {
-    orders: tokio::sync::mpsc::Sender<()>,
-    outcomes: Receiver<Result<Spare, LogError>>,
+struct SparePreparer {
+    requests: tokio::sync::mpsc::Sender<()>,
+    outcomes: Receiver<Result<SpareSegment, LogError>>,
 }
 
 /// The terms of a contiguous range of indices, as runs.
 #[derive(Debug, Default)]
-struct Terms {
+struct TermIndex {
     base_index: u64,
     base_term: u64,
     /// (first index of the run, term), ascending.
@@ -145,9 +146,10 @@ impl SegmentedLog {
 
     /// Opens the log, finishes what a crash interrupted and cuts what was never durable.
     pub(crate) fn open(config: LogConfig) -> Result<SegmentedLog, LogError> {
-        adopt_anew(&*config.disk)?;
+        adopt_rebuilt(&*config.disk)?;
         let listing = list(&*config.disk)?;
         let mut log = SegmentedLog::empty(config);
+
         let mut spares = listing.spares;
         let mut seal = None;
         for (epoch, name) in listing.segments {
@@ -160,6 +162,7 @@ impl SegmentedLog {
         if let Some(next) = seal {
             log.finish_roll(next, &mut spares)?;
         }
+
         if log.hard_state.commit > log.last_index {
             return Err(log.damaged(format!(
                 "entry {} was committed and the last one is {}",
@@ -173,6 +176,7 @@ impl SegmentedLog {
                 log.last_index, log.config.checkpoint
             )));
         }
+
         // Only committed entries are ever recycled, so all up to the base are committed.
         log.hard_state.commit = log.hard_state.commit.max(log.terms.base_index);
         log.take_spares(spares)?;
@@ -193,7 +197,7 @@ impl SegmentedLog {
             unsynced: false,
             next_number: 1,
             synced_number: 0,
-            terms: Terms::default(),
+            terms: TermIndex::default(),
             last_index: 0,
             hard_state: HardState::default(),
             rolls: 0,
@@ -216,11 +220,12 @@ impl SegmentedLog {
         &mut self,
         epoch: u64,
         name: String,
-        seal: Option<Stamp>,
+        seal: Option<SegmentStamp>,
     ) -> Result<(), LogError> {
         let disk = &*self.config.disk;
         let file = open_as_stored(disk, &name, u64::MAX).map_err(io_error("open", disk, &name))?;
         let header = self.read_header(&*file, &name)?;
+
         if header.identity != self.config.identity {
             return Err(LogError::Foreign {
                 dir: self.dir(),
@@ -233,10 +238,11 @@ impl SegmentedLog {
                 self.damaged(format!("the header of {name} has epoch {}", header.stamp.epoch))
             );
         }
+
         if self.segments.is_empty() {
             self.next_number = header.first_number;
             self.last_index = header.base_index;
-            self.terms = Terms::new(header.base_index, header.base_term);
+            self.terms = TermIndex::new(header.base_index, header.base_term);
             self.hard_state = header.hard_state.clone();
         } else if seal != Some(header.stamp) || header.first_number != self.next_number {
             return Err(self.damaged(format!(
@@ -255,6 +261,7 @@ impl SegmentedLog {
         if size >= SEGMENT_HEADER_SIZE {
             file.read_into(0, &mut bytes).map_err(io_error("read", disk, name))?;
         }
+
         match SegmentHeader::decode(&bytes) {
             Ok(header)
                 if header.segment_bytes > size || header.segment_bytes > u64::from(u32::MAX) =>
@@ -262,17 +269,17 @@ impl SegmentedLog {
                 Err(self.damaged(format!("{name} has {size} of {} bytes", header.segment_bytes)))
             }
             Ok(header) => Ok(header),
-            Err(BadHeader::Damaged) => {
+            Err(SegmentHeaderError::Damaged) => {
                 Err(self.damaged(format!("the header of {name} is unreadable")))
             }
-            Err(BadHeader::Format(found)) => {
+            Err(SegmentHeaderError::Format(found)) => {
                 Err(LogError::Format { dir: self.dir(), found, known: LOG_FORMAT })
             }
         }
     }
 
     fn push_segment(&mut self, header: &SegmentHeader, name: String, file: Arc<dyn BlockFile>) {
-        self.segments.push_back(Segment {
+        self.segments.push_back(LogSegment {
             stamp: header.stamp,
             capacity: header.segment_bytes,
             name,
@@ -285,9 +292,10 @@ impl SegmentedLog {
     }
 
     /// Replays the records of the last segment. Returns the seal at its end, if there is one.
-    fn replay_last(&mut self) -> Result<Option<Stamp>, LogError> {
+    fn replay_last(&mut self) -> Result<Option<SegmentStamp>, LogError> {
         let bytes = self.read_last()?;
         let stamp = self.last_segment().stamp;
+
         let mut position = SEGMENT_HEADER_SIZE as usize;
         let mut seal = None;
         while seal.is_none() {
@@ -300,6 +308,7 @@ impl SegmentedLog {
                 _ => break,
             }
         }
+
         if seal.is_none() {
             self.check_never_synced(&bytes, position, stamp)?;
         }
@@ -319,7 +328,7 @@ impl SegmentedLog {
     }
 
     /// Returns whether this is the next record. Numbers jump when the log is opened, and only then.
-    fn continues(&self, found: &Found<'_>) -> bool {
+    fn continues(&self, found: &DecodedRecord<'_>) -> bool {
         match found.record {
             Record::Opened { previous } => {
                 previous + 1 == self.next_number && found.number >= self.next_number
@@ -330,9 +339,9 @@ impl SegmentedLog {
 
     fn replay_record(
         &mut self,
-        found: &Found<'_>,
+        found: &DecodedRecord<'_>,
         position: usize,
-    ) -> Result<Option<Stamp>, LogError> {
+    ) -> Result<Option<SegmentStamp>, LogError> {
         match found.record {
             Record::Entry { index, term, .. } => {
                 if index != self.last_index + 1 || term < self.terms.last() {
@@ -359,7 +368,7 @@ impl SegmentedLog {
             Record::Reset { index, term } => self.forget_entries(index, term),
             Record::Opened { .. } => {}
             Record::Seal { next_epoch, next_salt } => {
-                return Ok(Some(Stamp { epoch: next_epoch, salt: next_salt }));
+                return Ok(Some(SegmentStamp { epoch: next_epoch, salt: next_salt }));
             }
             Record::Unknown { kind } => {
                 return Err(self
@@ -375,7 +384,7 @@ impl SegmentedLog {
         &self,
         bytes: &[u8],
         position: usize,
-        stamp: Stamp,
+        stamp: SegmentStamp,
     ) -> Result<(), LogError> {
         for at in (position..bytes.len().saturating_sub(RECORD_HEADER_SIZE)).step_by(8) {
             let Some(found) = decode(&bytes[at..], stamp) else { continue };
@@ -394,7 +403,11 @@ impl SegmentedLog {
 
     /// Finishes a roll that a crash interrupted after the seal and before the rename of the next
     /// segment.
-    fn finish_roll(&mut self, next: Stamp, spares: &mut Vec<String>) -> Result<(), LogError> {
+    fn finish_roll(
+        &mut self,
+        next: SegmentStamp,
+        spares: &mut Vec<String>,
+    ) -> Result<(), LogError> {
         for at in 0..spares.len() {
             let spare = spares[at].clone();
             let file = open_file(&*self.config.disk, &spare)?;
@@ -417,7 +430,7 @@ impl SegmentedLog {
             let file = open_file(disk, &name)?;
             let size = file.length().map_err(io_error("look at", disk, &name))?;
             if size == self.config.segment_bytes && self.spares.len() < SPARES_MAX {
-                self.spares.push(Spare { name, file });
+                self.spares.push(SpareSegment { name, file });
             } else {
                 remove_segment(disk, &name)?;
             }
@@ -441,7 +454,7 @@ impl SegmentedLog {
 
     // Writing.
 
-    fn last_segment(&self) -> &Segment {
+    fn last_segment(&self) -> &LogSegment {
         self.segments.back().expect("a log has a segment from its creation on")
     }
 
@@ -482,10 +495,12 @@ impl SegmentedLog {
         let spare = self.take_spare()?;
         let seal_number = self.next_number;
         let header = self.write_header(&spare, seal_number + 1)?;
+
         self.encode(&Record::Seal { next_epoch: header.stamp.epoch, next_salt: header.stamp.salt });
         self.write_out()?;
         self.sync()?;
         wire::failpoint::hit("consensus_segment_rolled");
+
         let name = promote_spare(&*self.config.disk, &spare.name, header.stamp.epoch)?;
         self.push_segment(&header, name, spare.file);
         self.rolls += 1;
@@ -493,19 +508,24 @@ impl SegmentedLog {
     }
 
     /// Makes the header of the next segment durable in a spare.
-    fn write_header(&self, spare: &Spare, first_number: u64) -> Result<SegmentHeader, LogError> {
+    fn write_header(
+        &self,
+        spare: &SpareSegment,
+        first_number: u64,
+    ) -> Result<SegmentHeader, LogError> {
         let epoch = self.segments.back().map_or(0, |segment| segment.stamp.epoch) + 1;
         let header = SegmentHeader {
             identity: self.config.identity,
-            stamp: Stamp { epoch, salt: wire::random::u64() as u32 },
+            stamp: SegmentStamp { epoch, salt: wire::random::u64() as u32 },
             first_number,
             base_index: self.last_index,
             base_term: self.terms.last(),
             hard_state: self.hard_state.clone(),
             segment_bytes: self.config.segment_bytes,
         };
+
         let disk = &*self.config.disk;
-        let Spare { name, file } = spare;
+        let SpareSegment { name, file } = spare;
         file.write_at(0, &[&header.encode()]).map_err(io_error("write", disk, name))?;
         file.sync_all().map_err(io_error("sync", disk, name))?;
         Ok(header)
@@ -513,7 +533,7 @@ impl SegmentedLog {
 
     // Spares.
 
-    fn take_spare(&mut self) -> Result<Spare, LogError> {
+    fn take_spare(&mut self) -> Result<SpareSegment, LogError> {
         if self.spares.is_empty() && self.preparing {
             self.poll_preparing(true);
         }
@@ -528,23 +548,30 @@ impl SegmentedLog {
         if self.preparing || self.prepare_failed_ns.is_some_and(|at| now < at + PREPARE_RETRY_NS) {
             return;
         }
+
         if node::current().is_some() {
             // A simulated node has one thread, and a write takes no time there.
             self.prepared(prepare_spare(&*self.config.disk, self.config.segment_bytes));
             return;
         }
+
         if self.preparer.is_none() {
-            match Preparer::start(&self.config) {
+            match SparePreparer::start(&self.config) {
                 Ok(preparer) => self.preparer = Some(preparer),
                 Err(error) => {
-                    tracing::warn!(group = %self.config.name, %error, "cannot start a thread to prepare log segments");
+                    tracing::warn!(
+                        group = %self.config.name,
+                        %error,
+                        "cannot start a thread to prepare log segments"
+                    );
                     self.prepare_failed_ns = Some(now);
                     return;
                 }
             }
         }
+
         self.preparing =
-            self.preparer.as_ref().is_some_and(|preparer| preparer.orders.try_send(()).is_ok());
+            self.preparer.as_ref().is_some_and(|preparer| preparer.requests.try_send(()).is_ok());
     }
 
     /// Takes over a spare if the preparer has finished one. Waits for it if `wait` is set.
@@ -559,6 +586,7 @@ impl SegmentedLog {
                 Err(TryRecvError::Disconnected) => None,
             }
         };
+
         self.preparing = false;
         match outcome {
             Some(outcome) => self.prepared(outcome),
@@ -569,7 +597,7 @@ impl SegmentedLog {
         }
     }
 
-    fn prepared(&mut self, outcome: Result<Spare, LogError>) {
+    fn prepared(&mut self, outcome: Result<SpareSegment, LogError>) {
         match outcome {
             Ok(spare) => {
                 self.prepare_failed_ns = None;
@@ -585,12 +613,13 @@ impl SegmentedLog {
     }
 
     /// Returns how many bytes of records are certain to fit.
-    fn room(&self) -> u64 {
-        let here = self.last_segment().capacity.saturating_sub(self.position + CONTROL_ROOM);
+    fn free_bytes(&self) -> u64 {
+        let here =
+            self.last_segment().capacity.saturating_sub(self.position + CONTROL_RESERVE_BYTES);
         if self.spares.is_empty() {
             return here;
         }
-        here.max(self.config.segment_bytes - SEGMENT_HEADER_SIZE - CONTROL_ROOM)
+        here.max(self.config.segment_bytes - SEGMENT_HEADER_SIZE - CONTROL_RESERVE_BYTES)
     }
 
     // The entries' index in memory.
@@ -618,7 +647,7 @@ impl SegmentedLog {
         for segment in &mut self.segments {
             segment.offsets.clear();
         }
-        self.terms = Terms::new(index, term);
+        self.terms = TermIndex::new(index, term);
         self.last_index = index;
         self.hard_state.commit = self.hard_state.commit.max(index);
         if self.hard_state.term < term {
@@ -627,7 +656,7 @@ impl SegmentedLog {
         }
     }
 
-    fn segment_of(&self, index: u64) -> Option<(&Segment, u64)> {
+    fn segment_of(&self, index: u64) -> Option<(&LogSegment, u64)> {
         self.segments.iter().rev().find_map(|segment| {
             let offset = segment.offsets.get(index.checked_sub(segment.first_index)? as usize)?;
             Some((segment, u64::from(*offset)))
@@ -657,9 +686,10 @@ impl Log for SegmentedLog {
             self.first_index() <= low && high <= self.last_index + 1,
             "entries {low}..{high} are not in the log"
         );
+
         let mut entries = Vec::new();
         let mut size = 0;
-        let mut window = Window::default();
+        let mut window = ReadAheadBuffer::default();
         for index in low..high {
             let (segment, offset) = self
                 .segment_of(index)
@@ -669,6 +699,7 @@ impl Log for SegmentedLog {
                 &*self.config.disk,
                 &segment.name,
             ))?;
+
             let entry = match decode(bytes, segment.stamp).map(|found| found.record) {
                 Some(Record::Entry { kind, index: found, term, context, data })
                     if found == index =>
@@ -683,6 +714,7 @@ impl Log for SegmentedLog {
                     segment.name
                 ))
             })?;
+
             size += (RECORD_HEADER_SIZE + entry.data.len() + entry.context.len()) as u64;
             if size > size_max && !entries.is_empty() {
                 break;
@@ -708,10 +740,12 @@ impl Log for SegmentedLog {
                 self.cut_from(first.index, previous_term);
             }
         }
+
         for entry in entries {
             let position = self.put(&Record::of_entry(entry))?;
             self.note_entry(entry.index, entry.term, position);
         }
+
         if *hard_state != self.hard_state {
             self.put(&Record::HardState {
                 term: hard_state.term,
@@ -761,7 +795,7 @@ impl Log for SegmentedLog {
     }
 
     fn admit(&mut self, size: u64, keep: u64) -> bool {
-        if self.room() >= size + keep {
+        if self.free_bytes() >= size + keep {
             return true;
         }
         self.poll_preparing(false);
@@ -769,11 +803,11 @@ impl Log for SegmentedLog {
             self.start_preparing();
             self.poll_preparing(true);
         }
-        self.room() >= size + keep
+        self.free_bytes() >= size + keep
     }
 
     fn is_short_of(&self, size: u64) -> bool {
-        self.prepare_failed_ns.is_some() && self.room() < size
+        self.prepare_failed_ns.is_some() && self.free_bytes() < size
     }
 
     fn compact(&mut self, index: u64) -> Result<(), LogError> {
@@ -789,6 +823,7 @@ impl Log for SegmentedLog {
                 break;
             }
             debug_assert!(next.offsets.is_empty() || next.first_index == base + 1);
+
             let name = oldest.name.clone();
             if self.spares.len() < SPARES_MAX && oldest.capacity == self.config.segment_bytes {
                 let (epoch, file) = (oldest.stamp.epoch, oldest.file.clone());
@@ -797,6 +832,7 @@ impl Log for SegmentedLog {
             } else {
                 remove_segment(&*self.config.disk, &name)?;
             }
+
             self.terms.forget_to(base);
             self.segments.pop_front();
             wire::failpoint::hit("consensus_segment_recycled");
@@ -829,26 +865,26 @@ impl Drop for SegmentedLog {
     }
 }
 
-impl Preparer {
-    fn start(config: &LogConfig) -> io::Result<Preparer> {
-        let (orders, inbox) = tokio::sync::mpsc::channel(1);
+impl SparePreparer {
+    fn start(config: &LogConfig) -> io::Result<SparePreparer> {
+        let (requests, inbox) = tokio::sync::mpsc::channel(1);
         let (sender, outcomes): (SyncSender<_>, _) = sync_channel(1);
         let (disk, segment_bytes) = (Arc::clone(&config.disk), config.segment_bytes);
-        actor::start(&format!("{}-prepare", config.name), inbox, move |orders: &mut Vec<()>| {
-            for () in orders.drain(..) {
+        actor::start(&format!("{}-prepare", config.name), inbox, move |requests: &mut Vec<()>| {
+            for () in requests.drain(..) {
                 if sender.send(prepare_spare(&*disk, segment_bytes)).is_err() {
                     return ControlFlow::Break(());
                 }
             }
             ControlFlow::Continue(())
         })?;
-        Ok(Preparer { orders, outcomes })
+        Ok(SparePreparer { requests, outcomes })
     }
 }
 
-impl Terms {
+impl TermIndex {
     fn new(base_index: u64, base_term: u64) -> Self {
-        Terms { base_index, base_term, runs: VecDeque::new() }
+        TermIndex { base_index, base_term, runs: VecDeque::new() }
     }
 
     fn push(&mut self, index: u64, term: u64) {
@@ -880,7 +916,7 @@ impl Terms {
         }
         if from <= self.base_index {
             // The base still counted entries that had been cut before their segment was recycled.
-            *self = Terms::new(from - 1, previous_term);
+            *self = TermIndex::new(from - 1, previous_term);
         }
     }
 
@@ -895,16 +931,16 @@ impl Terms {
 
 /// Bytes of a segment that were read ahead, because entries are mostly read in order.
 #[derive(Default)]
-struct Window {
+struct ReadAheadBuffer {
     epoch: u64,
     start: u64,
     bytes: Vec<u8>,
 }
 
-impl Window {
+impl ReadAheadBuffer {
     /// Returns bytes from the start of a record on. They hold at least the whole record, as far as
     /// the file reaches.
-    fn record(&mut self, segment: &Segment, offset: u64) -> io::Result<&[u8]> {
+    fn record(&mut self, segment: &LogSegment, offset: u64) -> io::Result<&[u8]> {
         let held = self.epoch == segment.stamp.epoch && offset >= self.start;
         let at = (offset - self.start.min(offset)) as usize;
         let whole = held
@@ -913,6 +949,7 @@ impl Window {
         if whole {
             return Ok(&self.bytes[at..]);
         }
+
         self.fill(segment, offset, READ_WINDOW)?;
         if self.bytes.len() >= RECORD_HEADER_SIZE && claimed_size(&self.bytes) > self.bytes.len() {
             self.fill(segment, offset, claimed_size(&self.bytes) as u64)?;
@@ -920,7 +957,7 @@ impl Window {
         Ok(&self.bytes)
     }
 
-    fn fill(&mut self, segment: &Segment, offset: u64, size: u64) -> io::Result<()> {
+    fn fill(&mut self, segment: &LogSegment, offset: u64, size: u64) -> io::Result<()> {
         let size = size.min(segment.capacity - offset) as usize;
         self.bytes.resize(size, 0);
         segment.file.read_into(offset, &mut self.bytes)?;

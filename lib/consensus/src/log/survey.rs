@@ -6,8 +6,8 @@
 //!
 //! ```text
 //!  entries  1 ....... 500 XXXX 503 ......... 900 | 901 .......... 1000
-//!                      damage, but the state     ^ checkpoint     all of these are readable: nothing is lost
-//!                      holds these entries
+//!                      damage, but the state     ^ checkpoint     all of these are readable,
+//!                      holds these entries                        so nothing is lost
 //! ```
 //!
 //! Record numbers ascend by one. So the numbers on both sides of the damage say how many entries it
@@ -31,13 +31,14 @@ use raft::eraftpb::{Entry, HardState};
 
 use super::CHECKPOINT_ROWS_MAX;
 use super::files::{
-    SEGMENT_HEADER_SIZE, SegmentHeader, adopt_anew, io_error, list, open_as_stored, open_file,
-    prepare_anew,
+    SEGMENT_HEADER_SIZE, SegmentHeader, adopt_rebuilt, io_error, list, open_as_stored, open_file,
+    prepare_rebuilt,
 };
 use super::record::{
-    Found, RECORD_HEADER_SIZE, Record, Stamp, claimed_size, decode, salt_of, to_entry,
+    DecodedRecord, RECORD_HEADER_SIZE, Record, SegmentStamp, claimed_size, decode, salt_of,
+    to_entry,
 };
-use super::segmented::{CONTROL_ROOM, LogConfig};
+use super::segmented::{CONTROL_RESERVE_BYTES, LogConfig};
 use crate::error::LogError;
 
 /// Stands for any number of entries, when it is unknown how many the damage can have held.
@@ -53,7 +54,7 @@ const SALT_TRIES_MAX: usize = 64;
 const INDEXES_SKIPPED: u64 = 2 * CHECKPOINT_ROWS_MAX;
 
 /// What can be read of a log.
-pub(crate) struct Survey {
+pub(crate) struct LogSurvey {
     /// Index and term of the last entry that the state holds.
     checkpoint: (u64, u64),
     /// The term of that entry in the log, if it is readable.
@@ -73,12 +74,12 @@ pub(crate) struct Survey {
     epoch: u64,
 }
 
-impl Survey {
+impl LogSurvey {
     /// Reads the whole log. `checkpoint` is the last entry that the state holds, with its term.
-    pub(crate) fn read(config: &LogConfig, checkpoint: (u64, u64)) -> Result<Survey, LogError> {
+    pub(crate) fn read(config: &LogConfig, checkpoint: (u64, u64)) -> Result<LogSurvey, LogError> {
         let disk = &*config.disk;
         let listing = list(disk)?;
-        let mut survey = Survey {
+        let mut survey = LogSurvey {
             checkpoint,
             checkpoint_term: checkpoint.1,
             entries: BTreeMap::new(),
@@ -90,18 +91,20 @@ impl Survey {
             next_number: 1,
             epoch: 0,
         };
+
         let mut seal = None;
         let newest = listing.segments.last().map(|(epoch, _)| *epoch);
         for (epoch, name) in &listing.segments {
             let bytes = read_file(disk, name)?;
             if survey.epoch > 0 && seal.is_none() {
-                survey.lose(UNKNOWN);
+                survey.note_unreadable(UNKNOWN);
             }
             survey.epoch = *epoch;
             let stamp = survey.begin_segment(config, &bytes);
             seal =
                 stamp.and_then(|stamp| survey.read_segment(&bytes, stamp, Some(*epoch) == newest));
         }
+
         // After a crash between a seal and the rename of the next segment, that segment is an empty
         // spare.
         if let Some(next) = seal
@@ -110,12 +113,13 @@ impl Survey {
                 .iter()
                 .any(|spare| header_of(disk, spare).is_some_and(|found| found.stamp == next))
         {
-            survey.lose(UNKNOWN);
+            survey.note_unreadable(UNKNOWN);
         }
         if survey.last.saturating_add(survey.missing) < checkpoint.0 {
             // The log held the checkpoint once, and perhaps more entries behind it.
-            survey.lose(UNKNOWN);
+            survey.note_unreadable(UNKNOWN);
         }
+
         if survey.checkpoint_term != checkpoint.1 {
             let (index, term) = checkpoint;
             let what = format!(
@@ -154,14 +158,14 @@ impl Survey {
 
     /// Returns whether state and log hold everything that was ever acknowledged, or promised to a
     /// peer.
-    pub(crate) fn is_whole(&self, is_alone: bool) -> bool {
+    pub(crate) fn is_lossless(&self, is_alone: bool) -> bool {
         let is_certain = self.damaged_to <= self.checkpoint.0 && self.is_vote_known;
         self.lost() == Some(0) && (is_alone || is_certain)
     }
 
     /// Makes a new log that begins after the checkpoint and holds the kept entries and `more`.
     /// Returns the names under which the damaged segments are kept.
-    pub(crate) fn begin_anew(
+    pub(crate) fn rebuild(
         &self,
         config: &LogConfig,
         more: Option<Vec<u8>>,
@@ -173,6 +177,7 @@ impl Survey {
             // Only a voter without peers gets here, so its vote does not matter.
             hard_state = HardState { term: hard_state.term.max(last_term), ..HardState::default() };
         }
+
         if let Some(data) = more {
             hard_state =
                 HardState { term: hard_state.term.max(last_term) + 1, ..HardState::default() };
@@ -185,15 +190,19 @@ impl Survey {
             entries.push(Entry { data: data.into(), ..entry });
             hard_state.commit = index;
         }
+
         let last = self.checkpoint.0 + entries.len() as u64;
         hard_state.commit = hard_state.commit.clamp(self.checkpoint.0, last);
+
         let records: Vec<Record<'_>> = entries.iter().map(Record::of_entry).collect();
-        let size =
-            SEGMENT_HEADER_SIZE + records.iter().map(Record::size).sum::<u64>() + CONTROL_ROOM;
+        let size = SEGMENT_HEADER_SIZE
+            + records.iter().map(Record::size).sum::<u64>()
+            + CONTROL_RESERVE_BYTES;
         let size = size.next_multiple_of(SEGMENT_HEADER_SIZE).max(config.segment_bytes);
         let first_number = (self.next_number | u64::from(u32::MAX)) + 1;
-        let stamp = Stamp { epoch: self.epoch + 1, salt: wire::random::u64() as u32 };
-        prepare_anew(&*config.disk, size, |segment_bytes| {
+        let stamp = SegmentStamp { epoch: self.epoch + 1, salt: wire::random::u64() as u32 };
+
+        prepare_rebuilt(&*config.disk, size, |segment_bytes| {
             let header = SegmentHeader {
                 identity: config.identity,
                 stamp,
@@ -209,25 +218,31 @@ impl Survey {
             }
             bytes
         })?;
-        adopt_anew(&*config.disk)
+        adopt_rebuilt(&*config.disk)
     }
 
-    fn begin_segment(&mut self, config: &LogConfig, bytes: &[u8]) -> Option<Stamp> {
+    fn begin_segment(&mut self, config: &LogConfig, bytes: &[u8]) -> Option<SegmentStamp> {
         let header = SegmentHeader::decode(bytes).ok();
         let ours = header
             .filter(|found| found.identity == config.identity && found.stamp.epoch == self.epoch);
         let Some(header) = ours else {
-            self.lose(UNKNOWN);
-            return find_salt(bytes, self.epoch).map(|salt| Stamp { epoch: self.epoch, salt });
+            self.note_unreadable(UNKNOWN);
+            return find_salt(bytes, self.epoch)
+                .map(|salt| SegmentStamp { epoch: self.epoch, salt });
         };
-        self.settle(header.base_index);
+        self.resume_after(header.base_index);
         self.next_number = header.first_number;
         self.note_hard_state(header.hard_state);
         Some(header.stamp)
     }
 
     /// Reads the records of a segment and returns its seal.
-    fn read_segment(&mut self, bytes: &[u8], stamp: Stamp, is_newest: bool) -> Option<Stamp> {
+    fn read_segment(
+        &mut self,
+        bytes: &[u8],
+        stamp: SegmentStamp,
+        is_newest: bool,
+    ) -> Option<SegmentStamp> {
         let mut at = SEGMENT_HEADER_SIZE as usize;
         loop {
             let found = bytes.get(at..).and_then(|rest| decode(rest, stamp));
@@ -236,16 +251,20 @@ impl Survey {
                     self.next_number = found.number + 1;
                     at += found.size;
                     if let Record::Seal { next_epoch, next_salt } = found.record {
-                        return Some(Stamp { epoch: next_epoch, salt: next_salt });
+                        return Some(SegmentStamp { epoch: next_epoch, salt: next_salt });
                     }
                     self.take(found.record);
                 }
-                None => match self.behind_damage(bytes, at, stamp, is_newest) {
+                None => match self.next_after_damage(bytes, at, stamp, is_newest) {
                     Some((next, number)) => {
                         // Numbers jump when the log is opened. Then they do not tell how many
                         // records are missing.
                         let is_same_run = number >> 32 == self.next_number >> 32;
-                        self.lose(if is_same_run { number - self.next_number } else { UNKNOWN });
+                        self.note_unreadable(if is_same_run {
+                            number - self.next_number
+                        } else {
+                            UNKNOWN
+                        });
                         (at, self.next_number) = (next, number);
                     }
                     None => return None,
@@ -254,7 +273,7 @@ impl Survey {
         }
     }
 
-    fn continues(&self, found: &Found<'_>) -> bool {
+    fn continues(&self, found: &DecodedRecord<'_>) -> bool {
         let is_opening =
             matches!(found.record, Record::Opened { previous } if previous + 1 == self.next_number);
         found.number == self.next_number || (is_opening && found.number > self.next_number)
@@ -263,21 +282,22 @@ impl Survey {
     /// Returns the position and number of the first record behind the missing one at `at`. Returns
     /// `None` if the missing one was never promised durable, because a crash may leave the last
     /// batch unfinished.
-    fn behind_damage(
+    fn next_after_damage(
         &self,
         bytes: &[u8],
         at: usize,
-        stamp: Stamp,
+        stamp: SegmentStamp,
         is_newest: bool,
     ) -> Option<(usize, u64)> {
         let mut next = None;
-        for place in (at..bytes.len().saturating_sub(RECORD_HEADER_SIZE)).step_by(8) {
+        for offset in (at..bytes.len().saturating_sub(RECORD_HEADER_SIZE)).step_by(8) {
             let Some(found) =
-                decode(&bytes[place..], stamp).filter(|found| found.number >= self.next_number)
+                decode(&bytes[offset..], stamp).filter(|found| found.number >= self.next_number)
             else {
                 continue;
             };
-            let next = *next.get_or_insert((place, found.number));
+
+            let next = *next.get_or_insert((offset, found.number));
             // Every record of an older segment was durable before the next one began.
             if found.synced >= self.next_number || !is_newest {
                 return Some(next);
@@ -289,7 +309,7 @@ impl Survey {
     fn take(&mut self, record: Record<'_>) {
         match record {
             Record::Entry { kind, index, term, context, data } => {
-                self.settle(index.saturating_sub(1));
+                self.resume_after(index.saturating_sub(1));
                 if index == self.checkpoint.0 {
                     self.checkpoint_term = term;
                 }
@@ -304,14 +324,14 @@ impl Survey {
             Record::HardState { term, vote, commit } => {
                 self.note_hard_state(HardState { term, vote, commit, ..HardState::default() });
             }
-            Record::Truncate { from, .. } => self.settle(from.saturating_sub(1)),
+            Record::Truncate { from, .. } => self.resume_after(from.saturating_sub(1)),
             Record::Reset { index, term } => {
-                self.settle(index);
+                self.resume_after(index);
                 if self.hard_state.term < term {
                     (self.hard_state.term, self.hard_state.vote) = (term, 0);
                 }
             }
-            Record::Unknown { .. } => self.lose(1),
+            Record::Unknown { .. } => self.note_unreadable(1),
             Record::Opened { .. } | Record::Seal { .. } => {}
         }
     }
@@ -322,13 +342,13 @@ impl Survey {
     }
 
     /// Notes that up to `count` records are unreadable here.
-    fn lose(&mut self, count: u64) {
+    fn note_unreadable(&mut self, count: u64) {
         self.missing = self.missing.saturating_add(count);
         self.is_vote_known = false;
     }
 
     /// Notes that the next record follows entry `last`. Later entries were void by then.
-    fn settle(&mut self, last: u64) {
+    fn resume_after(&mut self, last: u64) {
         self.entries.split_off(&last.saturating_add(1));
         if self.missing > 0 {
             self.damaged_to = self.damaged_to.max(last);
@@ -346,7 +366,7 @@ fn find_salt(bytes: &[u8], epoch: u64) -> Option<u32> {
         .take(SALT_TRIES_MAX)
         .find(|(at, salt)| {
             let next = bytes.get(at + claimed_size(&bytes[*at..])..);
-            next.is_some_and(|next| decode(next, Stamp { epoch, salt: *salt }).is_some())
+            next.is_some_and(|next| decode(next, SegmentStamp { epoch, salt: *salt }).is_some())
         })
         .map(|(_, salt)| salt)
 }

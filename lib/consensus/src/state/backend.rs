@@ -23,15 +23,15 @@ use platform::pages::{DamagedPage, PageChecks};
 use redb::StorageBackend;
 
 use crate::abort::fatal;
-use crate::space::{Reserve, is_full};
-use crate::state::Health;
+use crate::space::{SpaceReserve, is_full};
+use crate::state::StateHealth;
 
 /// Bytes that are allocated at once: few calls, little waste in a young file.
-const PIECE: u64 = 1 << 20;
+const PIECE_BYTES: u64 = 1 << 20;
 
 /// Bytes of the reserve that are released at once. More than a piece, because others may take some
 /// in the meantime.
-const RELEASE: u64 = 4 * PIECE;
+const RELEASE_BYTES: u64 = 4 * PIECE_BYTES;
 
 #[derive(Debug)]
 pub(crate) struct StateBackend {
@@ -42,9 +42,9 @@ pub(crate) struct StateBackend {
     /// One bit for each piece that is known to be allocated.
     allocated: Mutex<Vec<u64>>,
     /// `None` for a file that must not use it.
-    reserve: Option<Arc<Reserve>>,
+    reserve: Option<Arc<SpaceReserve>>,
     checks: PageChecks,
-    health: Arc<Health>,
+    health: Arc<StateHealth>,
 }
 
 impl StateBackend {
@@ -52,9 +52,9 @@ impl StateBackend {
         group: &str,
         file: Arc<dyn BlockFile>,
         length: Arc<AtomicU64>,
-        reserve: Option<Arc<Reserve>>,
+        reserve: Option<Arc<SpaceReserve>>,
         checks: PageChecks,
-        health: Arc<Health>,
+        health: Arc<StateHealth>,
     ) -> io::Result<Self> {
         length.store(file.length()?, Ordering::Relaxed);
         let (group, allocated) = (group.to_owned(), Mutex::default());
@@ -63,7 +63,7 @@ impl StateBackend {
 
     fn ensure_allocated(&self, offset: u64, size: u64) -> io::Result<()> {
         let mut allocated = self.allocated.lock();
-        for piece in offset / PIECE..(offset + size).div_ceil(PIECE) {
+        for piece in offset / PIECE_BYTES..(offset + size).div_ceil(PIECE_BYTES) {
             let (word, bit) = ((piece / 64) as usize, 1 << (piece % 64));
             if allocated.len() <= word {
                 allocated.resize(word + 1, 0);
@@ -78,10 +78,10 @@ impl StateBackend {
 
     fn allocate_piece(&self, piece: u64) -> io::Result<()> {
         loop {
-            match self.file.reserve(piece * PIECE, PIECE) {
+            match self.file.reserve(piece * PIECE_BYTES, PIECE_BYTES) {
                 Err(error) if is_full(&error) => {
                     let Some(reserve) = &self.reserve else { return Err(error) };
-                    if !reserve.release(RELEASE)? {
+                    if !reserve.release(RELEASE_BYTES)? {
                         return Err(error);
                     }
                 }
@@ -113,7 +113,7 @@ impl StorageBackend for StateBackend {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut allocated = self.allocated.lock();
         // A part that is cut off becomes a hole if the file grows again.
-        let whole = len / PIECE;
+        let whole = len / PIECE_BYTES;
         allocated.truncate((whole / 64 + 1) as usize);
         if let Some(word) = allocated.get_mut((whole / 64) as usize) {
             *word &= (1 << (whole % 64)) - 1;

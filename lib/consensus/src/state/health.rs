@@ -27,17 +27,17 @@ const STATE_DAMAGED: &str = "state.damaged";
 
 /// Whether a state file is in use and whether it is damaged.
 #[derive(Debug)]
-pub(crate) struct Health {
+pub(crate) struct StateHealth {
     group: String,
     disk: Arc<dyn DiskIo>,
     in_use: AtomicBool,
     has_damaged_rows: AtomicBool,
 }
 
-impl Health {
+impl StateHealth {
     pub(crate) fn new(group: &str, disk: &Arc<dyn DiskIo>) -> Self {
         let (in_use, has_damaged_rows) = (AtomicBool::new(false), AtomicBool::new(false));
-        Health { group: group.to_owned(), disk: Arc::clone(disk), in_use, has_damaged_rows }
+        StateHealth { group: group.to_owned(), disk: Arc::clone(disk), in_use, has_damaged_rows }
     }
 
     /// Returns whether damage was found during the last use of the state.
@@ -56,9 +56,9 @@ impl Health {
     }
 
     /// Forgets the damage if all rows were read and are right, or remembers it.
-    pub(crate) fn settle(&self, are_rows_right: bool) -> io::Result<()> {
-        self.has_damaged_rows.store(!are_rows_right, Ordering::Relaxed);
-        if are_rows_right {
+    pub(crate) fn settle(&self, are_rows_intact: bool) -> io::Result<()> {
+        self.has_damaged_rows.store(!are_rows_intact, Ordering::Relaxed);
+        if are_rows_intact {
             self.disk.remove(STATE_DAMAGED)?;
             self.disk.sync_names()?;
         }
@@ -99,7 +99,11 @@ impl Health {
         let noted =
             self.disk.open(STATE_DAMAGED, OpenMode::Either).and_then(|_| self.disk.sync_names());
         if let Err(error) = noted {
-            tracing::error!(group = %self.group, %error, "cannot note that the state file is damaged");
+            tracing::error!(
+                group = %self.group,
+                %error,
+                "cannot note that the state file is damaged"
+            );
         }
     }
 }

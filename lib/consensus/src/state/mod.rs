@@ -8,8 +8,9 @@
 //!
 //! ```text
 //!  table "consensus"   "identity" -> [format, cluster id, raft id, [table names]]
-//!                      "progress" -> [applied index, applied term, [hash high, hash low], voters, learners,
-//!                                     outgoing voters, next learners, auto leave, installed, [member]]
+//!                      "progress" -> [applied index, applied term, [hash high, hash low], voters,
+//!                                     learners, outgoing voters, next learners, auto leave,
+//!                                     installed, [member], [former raft id]]
 //!  every other table   the state machine's
 //! ```
 //!
@@ -45,13 +46,13 @@ use wire::group::Member;
 use wire::message_pack;
 
 use crate::error::{OpenError, StoreError};
-use crate::log::{Identity, open_as_stored};
+use crate::log::{ReplicaIdentity, open_as_stored};
 use crate::replica::io_error;
-use crate::space::Reserve;
+use crate::space::SpaceReserve;
 use crate::store::{ReadView, Rows, Table, WriteBatch, seal_row, unseal_row};
 
 use backend::StateBackend;
-pub(crate) use health::Health;
+pub(crate) use health::StateHealth;
 
 /// The version of the state file.
 pub(crate) const STATE_FORMAT: u32 = 1;
@@ -77,7 +78,7 @@ const PROGRESS: &[u8] = b"progress";
 
 /// How far the log is applied to the rows, and who belongs to the group at that point.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Progress {
+pub(crate) struct AppliedProgress {
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
     pub(crate) state_hash: u128,
@@ -90,7 +91,7 @@ pub(crate) struct Progress {
     pub(crate) members: Vec<Member>,
 }
 
-/// [`Progress`] as stored. Append fields with `#[serde(default)]`, never reorder.
+/// [`AppliedProgress`] as stored. Append fields with `#[serde(default)]`, never reorder.
 #[derive(Serialize, Deserialize)]
 struct ProgressRow {
     applied_index: u64,
@@ -129,7 +130,7 @@ pub(crate) struct StateFile {
 pub(crate) struct StateDb {
     db: RwLock<Option<Database>>,
     length: Arc<AtomicU64>,
-    health: Arc<Health>,
+    health: Arc<StateHealth>,
 }
 
 impl StateDb {
@@ -138,7 +139,7 @@ impl StateDb {
         drop(self.db.write().take());
     }
 
-    pub(crate) fn health(&self) -> &Health {
+    pub(crate) fn health(&self) -> &StateHealth {
         &self.health
     }
 
@@ -163,10 +164,10 @@ impl StateDb {
 pub(crate) struct StateConfig {
     pub(crate) group: String,
     pub(crate) disk: Arc<dyn DiskIo>,
-    pub(crate) identity: Identity,
+    pub(crate) identity: ReplicaIdentity,
     pub(crate) cache_bytes: usize,
     pub(crate) tables: &'static [Table],
-    pub(crate) reserve: Arc<Reserve>,
+    pub(crate) reserve: Arc<SpaceReserve>,
     /// The first voters of a new state. Empty if the replica waits to be added to a group.
     pub(crate) voters: Vec<Member>,
 }
@@ -189,8 +190,12 @@ impl StateFile {
             StateFile { db: open_database(config, STATE, OpenMode::Fresh)?, tables: config.tables };
         let voters = config.voters.iter().map(|member| member.raft_id).collect();
         let conf_state = ConfState { voters, ..ConfState::default() };
-        let progress =
-            Progress { conf_state, members: config.voters.clone(), ..Progress::default() };
+        let progress = AppliedProgress {
+            conf_state,
+            members: config.voters.clone(),
+            ..AppliedProgress::default()
+        };
+
         let outcome = state.write_durably(|txn| {
             put_row(txn, IDENTITY, &identity_row(config))?;
             put_progress(txn, &progress)
@@ -201,17 +206,19 @@ impl StateFile {
 
     /// Opens an existing state, checks that it belongs to this replica, and returns how far it has
     /// come.
-    pub(crate) fn open(config: &StateConfig) -> Result<(StateFile, Progress), OpenError> {
+    pub(crate) fn open(config: &StateConfig) -> Result<(StateFile, AppliedProgress), OpenError> {
         remove_unfinished(config)?;
         let was_damaged =
-            Health::was_damaged(&*config.disk).map_err(io_error("list", &*config.disk, ""))?;
+            StateHealth::was_damaged(&*config.disk).map_err(io_error("list", &*config.disk, ""))?;
         if was_damaged {
             check_pages(config)?;
         }
+
         let state = StateFile {
             db: open_database(config, STATE, OpenMode::Existing)?,
             tables: config.tables,
         };
+
         let found: IdentityRow =
             state.get_row(IDENTITY).map_err(|error| unusable(config, error))?;
         if found.format != STATE_FORMAT {
@@ -221,7 +228,7 @@ impl StateFile {
                 known: STATE_FORMAT,
             });
         }
-        let identity = Identity { cluster_id: found.cluster_id, raft_id: found.raft_id };
+        let identity = ReplicaIdentity { cluster_id: found.cluster_id, raft_id: found.raft_id };
         if identity != config.identity {
             return Err(OpenError::Foreign {
                 dir: config.dir(),
@@ -229,11 +236,12 @@ impl StateFile {
                 expected: config.identity.to_string(),
             });
         }
+
         let progress = get_progress(&state).map_err(|error| unusable(config, error))?;
         state.adopt_tables(config, &found.tables)?;
         if was_damaged {
-            let are_right = state.are_rows_right().map_err(|error| unusable(config, error))?;
-            let settled = state.db.health.settle(are_right);
+            let are_intact = state.are_rows_intact().map_err(|error| unusable(config, error))?;
+            let settled = state.db.health.settle(are_intact);
             settled.map_err(io_error("remove a note in", &*config.disk, ""))?;
         }
         Ok((state, progress))
@@ -258,7 +266,7 @@ impl StateFile {
     /// Changes rows durably without a command. For rows that no replica has used yet.
     pub(crate) fn amend(
         &self,
-        progress: &mut Progress,
+        progress: &mut AppliedProgress,
         change: impl FnOnce(&mut WriteBatch<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         self.write_durably(|txn| {
@@ -271,13 +279,13 @@ impl StateFile {
     }
 
     /// Records durably that the log has caught up with rows that came from a snapshot.
-    pub(crate) fn clear_installed(&self, progress: &mut Progress) -> Result<(), StoreError> {
+    pub(crate) fn clear_installed(&self, progress: &mut AppliedProgress) -> Result<(), StoreError> {
         progress.installed = false;
         self.write_durably(|txn| put_progress(txn, progress))
     }
 
     /// Reads every row of the state machine. Returns whether all of them fit their checksums.
-    fn are_rows_right(&self) -> Result<bool, StoreError> {
+    fn are_rows_intact(&self) -> Result<bool, StoreError> {
         let view = self.view()?;
         for table in self.tables {
             match view.scan(*table, b"", None, &mut |_, _| ControlFlow::Continue(())) {
@@ -314,6 +322,7 @@ impl StateFile {
             let what = format!("it has tables {found:?}, this program knows {known:?}");
             return Err(damaged(config, what));
         }
+
         if found.len() < known.len() {
             self.write_durably(|txn| put_row(txn, IDENTITY, &identity_row(config)))
                 .map_err(|error| unusable(config, error))?;
@@ -341,7 +350,7 @@ pub(crate) fn applied_index_of(txn: &ReadTransaction) -> Result<u64, StoreError>
 }
 
 /// Returns the progress that a read transaction sees.
-pub(crate) fn read_progress(txn: &ReadTransaction) -> Result<Progress, StoreError> {
+pub(crate) fn read_progress(txn: &ReadTransaction) -> Result<AppliedProgress, StoreError> {
     Ok(progress_of(read_row(&txn.open_table(CONSENSUS)?, PROGRESS)?))
 }
 
@@ -356,7 +365,10 @@ fn read_row<T: for<'de> Deserialize<'de>>(
 }
 
 /// Writes the progress, in the transaction that applies the entries.
-pub(crate) fn put_progress(txn: &WriteTransaction, progress: &Progress) -> Result<(), StoreError> {
+pub(crate) fn put_progress(
+    txn: &WriteTransaction,
+    progress: &AppliedProgress,
+) -> Result<(), StoreError> {
     let conf_state = &progress.conf_state;
     let row = ProgressRow {
         applied_index: progress.applied_index,
@@ -374,11 +386,11 @@ pub(crate) fn put_progress(txn: &WriteTransaction, progress: &Progress) -> Resul
     put_row(txn, PROGRESS, &row)
 }
 
-fn get_progress(state: &StateFile) -> Result<Progress, StoreError> {
+fn get_progress(state: &StateFile) -> Result<AppliedProgress, StoreError> {
     Ok(progress_of(state.get_row(PROGRESS)?))
 }
 
-fn progress_of(row: ProgressRow) -> Progress {
+fn progress_of(row: ProgressRow) -> AppliedProgress {
     let conf_state = ConfState {
         voters: row.voters,
         learners: row.learners,
@@ -387,7 +399,7 @@ fn progress_of(row: ProgressRow) -> Progress {
         auto_leave: row.auto_leave,
         ..ConfState::default()
     };
-    Progress {
+    AppliedProgress {
         applied_index: row.applied_index,
         applied_term: row.applied_term,
         state_hash: u128::from(row.state_hash.0) << 64 | u128::from(row.state_hash.1),
@@ -449,11 +461,12 @@ fn open_database(
     mode: OpenMode,
 ) -> Result<Arc<StateDb>, OpenError> {
     let length = Arc::new(AtomicU64::new(0));
-    let health = Arc::new(Health::new(&config.group, &config.disk));
+    let health = Arc::new(StateHealth::new(&config.group, &config.disk));
     let opened = match mode {
         OpenMode::Existing => open_as_stored(&*config.disk, name, HEADER_BYTES),
         mode => config.disk.open(name, mode),
     };
+
     let backend = opened
         .and_then(|file| {
             // Only the state itself may use the reserve. An unfinished snapshot can be sent again.
@@ -472,6 +485,7 @@ fn open_database(
             path: config.dir().join(name),
             source,
         })?;
+
     let opened = Database::builder()
         .set_cache_size(config.cache_bytes)
         // Every durable commit allows a quick repair. If redb needs a full one, the file is
@@ -531,10 +545,10 @@ mod tests {
         StateConfig {
             group: "test".to_owned(),
             disk: Arc::clone(&disk),
-            identity: Identity { cluster_id: uuid::Uuid::from_u128(5), raft_id: 1 },
+            identity: ReplicaIdentity { cluster_id: uuid::Uuid::from_u128(5), raft_id: 1 },
             cache_bytes: 1 << 20,
             tables,
-            reserve: Arc::new(Reserve::open(&disk, 1 << 20).unwrap()),
+            reserve: Arc::new(SpaceReserve::open(&disk, 1 << 20).unwrap()),
             voters: vec![member()],
         }
     }
@@ -543,12 +557,12 @@ mod tests {
         let txn = state.begin().unwrap();
         let mut batch = WriteBatch::new(&txn, state.tables, 0);
         batch.put(FRUIT, row_key.as_bytes(), b"value").unwrap();
-        let progress = Progress {
+        let progress = AppliedProgress {
             applied_index: index,
             applied_term: 2,
             state_hash: batch.state_hash(),
             conf_state: ConfState { voters: vec![1], ..ConfState::default() },
-            ..Progress::default()
+            ..AppliedProgress::default()
         };
         drop(batch);
         put_progress(&txn, &progress).unwrap();
@@ -556,7 +570,7 @@ mod tests {
     }
 
     /// Opens a copy of the file as the death of the process would leave it.
-    fn after_crash(disk: &SimulatedDisk, open: impl FnOnce(StateFile, Progress)) {
+    fn after_crash(disk: &SimulatedDisk, open: impl FnOnce(StateFile, AppliedProgress)) {
         let copy = SimulatedDisk::new(64 << 20);
         let file = DiskIo::open(&copy, STATE, OpenMode::Fresh).unwrap();
         file.write_at(0, &[&disk.contents(STATE).unwrap()]).unwrap();
@@ -569,12 +583,14 @@ mod tests {
         let disk = SimulatedDisk::new(64 << 20);
         let state = StateFile::create(&config(&disk, TABLES)).unwrap();
         after_crash(&disk, |_, progress| assert_eq!(progress.applied_index, 0));
+
         put(&state, "apple", 1);
         put(&state, "banana", 2);
         after_crash(&disk, |state, progress| {
             assert_eq!(progress.applied_index, 0);
             assert_eq!(state.view().unwrap().get(FRUIT, b"apple").unwrap(), None);
         });
+
         state.checkpoint().unwrap();
         put(&state, "cherry", 3);
         after_crash(&disk, |state, progress| {
@@ -596,6 +612,7 @@ mod tests {
                 put(&state, "apple", 1);
                 state.checkpoint().unwrap();
                 put(&state, "banana", 2);
+
                 disk.set_faults(Faults {
                     next_sync_fails: good_syncs == 0,
                     sync_fails_after: good_syncs,
@@ -605,12 +622,14 @@ mod tests {
                 let ended = platform::node::enter(Some(1), || std::panic::catch_unwind(checkpoint));
                 assert!(ended.is_err(), "the process ends");
                 std::mem::forget(state);
+
                 // The machine and its page cache live on until the power fails.
                 disk.kill();
                 let (state, believed) = StateFile::open(&config(&disk, TABLES)).unwrap();
                 put(&state, "cherry", 3);
                 state.checkpoint().unwrap();
                 std::mem::forget(state);
+
                 disk.crash(toss);
                 let (state, found) = StateFile::open(&config(&disk, TABLES)).unwrap();
                 assert_eq!((believed.applied_index, found.applied_index), (1, 3));
@@ -642,21 +661,22 @@ mod tests {
         assert!(matches!(StateFile::open(&config(&disk, TABLES)), Err(OpenError::Damaged { .. })));
     }
 
-    type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
+    type TableRows = BTreeMap<Vec<u8>, Vec<u8>>;
 
     /// Returns a state of some hundred pages as a kill would leave it, with rows of several
     /// checkpoints.
-    fn killed() -> (Vec<u8>, Contents) {
+    fn killed() -> (Vec<u8>, TableRows) {
         let (mut images, rows) = checkpoints();
         (images.pop().unwrap(), rows)
     }
 
     /// Returns the file after each checkpoint, and the rows after the last one.
-    fn checkpoints() -> (Vec<Vec<u8>>, Contents) {
+    fn checkpoints() -> (Vec<Vec<u8>>, TableRows) {
         let disk = SimulatedDisk::new(64 << 20);
         let state = StateFile::create(&config(&disk, TABLES)).unwrap();
         let (mut images, mut rows) = (Vec::new(), BTreeMap::new());
-        let mut progress = Progress::default();
+        let mut progress = AppliedProgress::default();
+
         for round in 0..6_usize {
             let txn = state.begin().unwrap();
             let mut batch = WriteBatch::new(&txn, TABLES, progress.state_hash);
@@ -671,6 +691,7 @@ mod tests {
                     rows.insert(row_key, value);
                 }
             }
+
             progress.state_hash = batch.state_hash();
             progress.applied_index += 1;
             drop(batch);
@@ -684,8 +705,8 @@ mod tests {
 
     /// What becomes of a damaged state.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-    enum Outcome {
-        Right,
+    enum DamageOutcome {
+        Intact,
         /// Some rows fail, the others are right.
         RowsFail,
         /// The file is not opened, at once or after the process has ended.
@@ -693,13 +714,14 @@ mod tests {
     }
 
     /// Reads all rows, each of them also by its key. No row may be wrong or missing.
-    fn read_all(state: &StateFile, expected: &BTreeMap<Vec<u8>, Vec<u8>>) -> Outcome {
+    fn read_all(state: &StateFile, expected: &BTreeMap<Vec<u8>, Vec<u8>>) -> DamageOutcome {
         let view = state.view().unwrap();
         let mut found = BTreeMap::new();
         let scanned = view.scan(FRUIT, b"", None, &mut |row_key, value| {
             found.insert(row_key.to_vec(), value.to_vec());
             ControlFlow::Continue(())
         });
+
         let failed =
             |error: StoreError| assert!(matches!(error, StoreError::Corrupt { .. }), "{error:?}");
         for (row_key, value) in expected {
@@ -708,38 +730,42 @@ mod tests {
                 Err(error) => failed(error),
             }
         }
+
         match scanned {
             Ok(()) => {
                 assert_eq!(&found, expected);
-                Outcome::Right
+                DamageOutcome::Intact
             }
             Err(error) => {
                 failed(error);
-                Outcome::RowsFail
+                DamageOutcome::RowsFail
             }
         }
     }
 
-    fn open_damaged(image: &[u8], expected: &BTreeMap<Vec<u8>, Vec<u8>>) -> Outcome {
+    fn open_damaged(image: &[u8], expected: &BTreeMap<Vec<u8>, Vec<u8>>) -> DamageOutcome {
         let disk = SimulatedDisk::new(64 << 20);
         DiskIo::open(&disk, STATE, OpenMode::Fresh).unwrap().write_at(0, &[image]).unwrap();
+
         let open_and_read = || {
             let state = match StateFile::open(&config(&disk, TABLES)) {
                 Ok((state, _)) => std::mem::ManuallyDrop::new(state),
                 Err(error) => {
                     assert!(error.to_string().contains("docs/backup.md"), "{error}");
-                    return Outcome::Refused;
+                    return DamageOutcome::Refused;
                 }
             };
             state.database().health().begin_use();
             read_all(&state, expected)
         };
+
         let life = || std::panic::catch_unwind(std::panic::AssertUnwindSafe(open_and_read));
         let mut outcomes = [0, 1].map(|_| match platform::node::enter(Some(1), life) {
             Ok(outcome) => Some(outcome),
             Err(panic) if panic.is::<platform::abort::NodeAborted>() => None,
             Err(panic) => std::panic::resume_unwind(panic),
         });
+
         // A supervisor starts an ended process again. It must not end again and again.
         let last = outcomes[1].take().expect("the second start knows of the damage");
         assert!(outcomes[0].is_none_or(|first| first == last), "{outcomes:?}, then {last:?}");
@@ -749,8 +775,9 @@ mod tests {
     #[test]
     fn a_damaged_page_hides_no_row_and_ends_in_advice() {
         let (image, rows) = killed();
-        assert_eq!(open_damaged(&image, &rows), Outcome::Right);
+        assert_eq!(open_damaged(&image, &rows), DamageOutcome::Intact);
         let mut outcomes = BTreeMap::<_, u32>::new();
+
         // Three kinds of damage to each page would take a minute, so this tries some 120 of these
         // cases.
         let cases = 3 * (image.len() / 4096);
@@ -774,6 +801,7 @@ mod tests {
     fn an_older_page_is_not_served() {
         let (mut images, rows) = checkpoints();
         let image = images.pop().unwrap();
+
         let mut outcomes = BTreeMap::<_, u32>::new();
         for older in images.iter().skip(2) {
             for (number, (page, now)) in
@@ -786,7 +814,10 @@ mod tests {
                 }
             }
         }
-        assert!(outcomes.get(&Outcome::Refused).is_some_and(|count| *count > 5), "{outcomes:?}");
+        assert!(
+            outcomes.get(&DamageOutcome::Refused).is_some_and(|count| *count > 5),
+            "{outcomes:?}"
+        );
     }
 
     #[test]
@@ -800,23 +831,30 @@ mod tests {
         let image = disk.contents(STATE).unwrap();
         std::mem::forget(state);
         disk.kill();
+
         let keys = b"applebananacherry";
         for at in (0..image.len() - keys.len()).filter(|at| image[*at..].starts_with(keys)) {
             disk.damage(STATE, at as u64 + 5, b"bbnana");
         }
+
         let (state, progress) = StateFile::open(&config(&disk, TABLES)).unwrap();
         let txn = state.begin().unwrap();
         let mut batch = WriteBatch::new(&txn, TABLES, progress.state_hash)
-            .beside_damage(state.database().health());
-        let is_damaged = |error: StoreError| matches!(error, StoreError::Corrupt { row_key, .. } if row_key == b"bbnana");
+            .with_health(state.database().health());
+        let is_damaged = |error: StoreError| match error {
+            StoreError::Corrupt { row_key, .. } => row_key == b"bbnana",
+            StoreError::Redb(_) => false,
+        };
         assert!(batch.get(FRUIT, b"banana").is_err_and(is_damaged));
         assert!(batch.put(FRUIT, b"banana", b"new").is_err_and(is_damaged));
         assert!(batch.delete(FRUIT, b"banana").is_err_and(is_damaged));
+
         // Otherwise a damaged row at the end of a table with ascending keys would refuse every new
         // row.
         assert_eq!(batch.get(FRUIT, b"blueberry").unwrap(), None);
         batch.put(FRUIT, b"blueberry", b"value").unwrap();
         assert!(batch.delete(FRUIT, b"blueberry").unwrap());
+
         assert!(batch.discard(FRUIT, b"banana").unwrap());
         assert!(!batch.contains(FRUIT, b"banana").unwrap());
         let mut left = Vec::new();
@@ -838,7 +876,7 @@ mod tests {
             if bit != 9 * 8 {
                 let mut damaged = image.clone();
                 damaged[bit / 8] ^= 1 << (bit % 8);
-                assert_ne!(open_damaged(&damaged, &rows), Outcome::RowsFail, "bit {bit}");
+                assert_ne!(open_damaged(&damaged, &rows), DamageOutcome::RowsFail, "bit {bit}");
             }
         }
     }
@@ -851,9 +889,9 @@ mod tests {
         {
             let mut damaged = image.clone();
             damaged.resize(length, 0);
-            assert_ne!(open_damaged(&damaged, &rows), Outcome::RowsFail, "{length} bytes");
+            assert_ne!(open_damaged(&damaged, &rows), DamageOutcome::RowsFail, "{length} bytes");
         }
-        assert_eq!(open_damaged(&image[..image.len() / 2], &rows), Outcome::Refused);
+        assert_eq!(open_damaged(&image[..image.len() / 2], &rows), DamageOutcome::Refused);
     }
 
     #[test]
@@ -882,6 +920,7 @@ mod tests {
             members: vec![member()],
             former: vec![7],
         };
+
         let bytes = message_pack::encode(&row);
         let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(
@@ -890,6 +929,7 @@ mod tests {
         );
         let back: ProgressRow = message_pack::decode(&bytes).unwrap();
         assert_eq!((back.applied_index, back.state_hash), (300, (1, u64::MAX)));
+
         // Rows from before members were stored.
         let old = [
             0x99, 0xcd, 1, 0x2c, 2, 0x92, 1, 0xcf, 255, 255, 255, 255, 255, 255, 255, 255, 0x91, 1,

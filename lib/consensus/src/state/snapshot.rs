@@ -4,7 +4,8 @@
 //! ```text
 //!  head    "FZSNAPSH" | version u32 | length u32 | MessagePack | crc32c u32
 //!  stream  row*  end
-//!  row     1 u8 | table u16 | row key length u32 | stored length u32 | row key | stored value (its CRC in front)
+//!  row     1 u8 | table u16 | row key length u32 | stored length u32 | row key
+//!               | stored value (its CRC in front)
 //!  end     2 u8 | rows u64 | state hash u128 | crc32c of the record u32
 //! ```
 //!
@@ -13,7 +14,7 @@
 //! hash. A receiver trusts nothing else.
 //!
 //! The sender computes the hash again while it reads. If the rows do not give the stored hash, the
-//! database is wrong and must never spread, so [`SnapshotError::Unsound`] ends the sender.
+//! database is wrong and must never spread, so [`SnapshotError::HashMismatch`] ends the sender.
 //!
 //! The receiver writes a new file beside the state file, and [`ReceivedSnapshot::install`] renames
 //! it. So after a crash at any step there is either the old state or the complete new one, with its
@@ -42,7 +43,7 @@ use wire::group::Member;
 use wire::message_pack;
 
 use super::{
-    IDENTITY, Progress, STATE, STATE_NEW, StateConfig, StateDb, StateFile, identity_row,
+    AppliedProgress, IDENTITY, STATE, STATE_NEW, StateConfig, StateDb, StateFile, identity_row,
     open_database, put_progress, put_row, view_of,
 };
 use crate::error::{OpenError, SnapshotError, StoreError};
@@ -131,6 +132,7 @@ impl SnapshotHead {
             file_bytes: self.file_bytes,
             former: self.former.clone(),
         };
+
         let body = message_pack::encode(&row);
         let mut out = MAGIC.to_vec();
         out.extend_from_slice(&SNAPSHOT_FORMAT.to_le_bytes());
@@ -150,10 +152,12 @@ impl SnapshotHead {
         {
             return Err(damaged());
         }
+
         let format = u32::from_le_bytes(checked[8..12].try_into().expect("four bytes"));
         if format != SNAPSHOT_FORMAT {
             return Err(SnapshotError::Format { found: format, known: SNAPSHOT_FORMAT });
         }
+
         let row: HeadRow = message_pack::decode(&checked[16..]).map_err(|_| damaged())?;
         Ok(SnapshotHead {
             cluster_id: row.cluster_id,
@@ -175,8 +179,8 @@ impl SnapshotHead {
         })
     }
 
-    fn progress(&self) -> Progress {
-        Progress {
+    fn progress(&self) -> AppliedProgress {
+        AppliedProgress {
             applied_index: self.applied_index,
             applied_term: self.applied_term,
             state_hash: self.state_hash,
@@ -213,6 +217,7 @@ impl SnapshotSource {
     ) -> Result<SnapshotSource, SnapshotError> {
         let view = view_of(db, tables)?;
         let progress = view.progress()?;
+
         let head = SnapshotHead {
             cluster_id,
             tables: tables.iter().map(|table| table.name().to_owned()).collect(),
@@ -224,6 +229,7 @@ impl SnapshotSource {
             former: progress.former,
             file_bytes: db.length().load(Ordering::Relaxed),
         };
+
         Ok(SnapshotSource {
             view,
             tables,
@@ -249,12 +255,14 @@ impl SnapshotSource {
         if length > before * GROWTH_FACTOR_MAX && length > before + GROWTH_BYTES_MIN {
             return Err(SnapshotError::Outgrown { before, length });
         }
+
         while self.ready.len() < SNAPSHOT_PIECE_BYTES && !self.ended {
             match self.tables.get(self.table) {
                 Some(table) => self.read_rows(*table)?,
                 None => self.end()?,
             }
         }
+
         let count = self.ready.len().min(SNAPSHOT_PIECE_BYTES);
         Ok((count > 0).then(|| self.ready.split_to(count).freeze()))
     }
@@ -278,6 +286,7 @@ impl SnapshotSource {
             stopped_at = Some(row_key.to_vec());
             ControlFlow::Break(())
         })?;
+
         match stopped_at {
             Some(mut row_key) => {
                 row_key.push(0);
@@ -293,7 +302,7 @@ impl SnapshotSource {
 
     fn end(&mut self) -> Result<(), SnapshotError> {
         if self.state_hash != self.head.state_hash {
-            return Err(SnapshotError::Unsound);
+            return Err(SnapshotError::HashMismatch);
         }
         let mut end = vec![KIND_END];
         end.extend_from_slice(&self.rows.to_le_bytes());
@@ -310,9 +319,9 @@ impl SnapshotSource {
 pub(crate) struct ReceiverSlot(Arc<AtomicBool>);
 
 #[derive(Debug)]
-struct Taken(ReceiverSlot);
+struct ReceiverGuard(ReceiverSlot);
 
-impl Drop for Taken {
+impl Drop for ReceiverGuard {
     fn drop(&mut self) {
         self.0.0.store(false, Ordering::Release);
     }
@@ -321,7 +330,7 @@ impl Drop for Taken {
 /// Receives a snapshot. Blocking. If it is dropped before [`SnapshotReceiver::finish`], it leaves
 /// nothing behind.
 pub(crate) struct SnapshotReceiver {
-    file: NewFile,
+    file: StagedStateFile,
     head: SnapshotHead,
     db: Arc<StateDb>,
     /// Bytes of a record that is not complete yet.
@@ -337,14 +346,14 @@ pub(crate) struct SnapshotReceiver {
 }
 
 /// The new state file. It is removed unless it is installed.
-struct NewFile {
+struct StagedStateFile {
     config: StateConfig,
     keep: bool,
-    _taken: Taken,
+    _guard: ReceiverGuard,
 }
 
-impl NewFile {
-    fn check_room(&self, free_min: u64) -> Result<(), SnapshotError> {
+impl StagedStateFile {
+    fn check_free_space(&self, free_min: u64) -> Result<(), SnapshotError> {
         let room =
             self.config.disk.room().map_err(io_failed("look at the room of", &self.config))?;
         if room.available < free_min {
@@ -354,7 +363,7 @@ impl NewFile {
     }
 }
 
-impl Drop for NewFile {
+impl Drop for StagedStateFile {
     fn drop(&mut self) {
         if !self.keep {
             // If it cannot be removed now, the next start removes it.
@@ -381,12 +390,14 @@ impl SnapshotReceiver {
         {
             return Err(SnapshotError::Tables { found: head.tables });
         }
+
         if slot.0.swap(true, Ordering::AcqRel) {
             return Err(SnapshotError::Busy);
         }
-        let file = NewFile { config, keep: false, _taken: Taken(slot.clone()) };
-        file.check_room(free_min)?;
+        let file = StagedStateFile { config, keep: false, _guard: ReceiverGuard(slot.clone()) };
+        file.check_free_space(free_min)?;
         let db = open_database(&file.config, STATE_NEW, OpenMode::Fresh)?;
+
         Ok(SnapshotReceiver {
             file,
             head,
@@ -428,6 +439,7 @@ impl SnapshotReceiver {
         };
         let index = usize::from(u16::from_le_bytes([header[1], header[2]]));
         let (key_size, stored_size) = (word(3), word(7));
+
         let config = &self.file.config;
         let table =
             config.tables.get(index).copied().ok_or_else(|| damaged("a row is of no table"))?;
@@ -437,12 +449,14 @@ impl SnapshotReceiver {
         if self.partial.len() < ROW_HEADER + key_size + stored_size {
             return Ok(false);
         }
+
         let mut record = self.partial.split_to(ROW_HEADER + key_size + stored_size).freeze();
         let stored = record.split_off(ROW_HEADER + key_size);
         let row_key = record.split_off(ROW_HEADER);
         let value = unseal_row(table.name(), &row_key, &stored)
             .ok_or_else(|| damaged("a row does not fit its checksum"))?;
         let value = value.to_vec();
+
         self.rows += 1;
         self.waiting_bytes += key_size + stored_size;
         self.waiting.push((table, row_key, value));
@@ -458,6 +472,7 @@ impl SnapshotReceiver {
         if crc_fast::crc32_iscsi(&end[..END_SIZE - 4]) != crc {
             return Err(damaged("its end does not fit its checksum"));
         }
+
         let rows = u64::from_le_bytes(end[1..9].try_into().expect("eight bytes"));
         let state_hash = u128::from_le_bytes(end[9..25].try_into().expect("sixteen bytes"));
         let _ = self.partial.split_to(END_SIZE);
@@ -466,20 +481,23 @@ impl SnapshotReceiver {
         {
             return Err(damaged("its rows are not those that were sent"));
         }
+
         self.ended = true;
         Ok(true)
     }
 
     fn write_rows(&mut self) -> Result<(), SnapshotError> {
-        self.file.check_room(self.free_min)?;
+        self.file.check_free_space(self.free_min)?;
         let mut txn = self.db.begin_write()?;
         txn.set_durability(Durability::None)
             .map_err(|error| StoreError::from(redb::Error::from(error)))?;
+
         let mut batch = WriteBatch::new(&txn, self.file.config.tables, self.state_hash);
         for (table, row_key, value) in self.waiting.drain(..) {
             batch.begin_entry();
             batch.put(table, &row_key, &value)?;
         }
+
         self.state_hash = batch.state_hash();
         drop(batch);
         txn.commit().map_err(StoreError::from)?;
@@ -492,15 +510,17 @@ impl SnapshotReceiver {
         if !self.ended {
             return Err(damaged("it ends early"));
         }
+
         let progress = self.head.progress();
         let mut txn = self.db.begin_write()?;
         txn.set_quick_repair(true);
         put_row(&txn, IDENTITY, &identity_row(&self.file.config))?;
         put_progress(&txn, &progress)?;
         txn.commit().map_err(StoreError::from)?;
+
         // Only now all of it is on the disk. The earlier checks did not see what the cache still
         // held.
-        self.file.check_room(self.free_min)?;
+        self.file.check_free_space(self.free_min)?;
         // Closing writes once more. The sync after it makes that durable too.
         self.db.close();
         let disk = &self.file.config.disk;
@@ -514,19 +534,19 @@ impl SnapshotReceiver {
 /// A complete and durable snapshot that is not in use yet. If it is dropped, it leaves nothing
 /// behind.
 pub(crate) struct ReceivedSnapshot {
-    file: NewFile,
-    progress: Progress,
+    file: StagedStateFile,
+    progress: AppliedProgress,
 }
 
 impl ReceivedSnapshot {
     /// Returns the progress that the state will have.
-    pub(crate) fn progress(&self) -> &Progress {
+    pub(crate) fn progress(&self) -> &AppliedProgress {
         &self.progress
     }
 
     /// Replaces the state by this snapshot and opens it. Views of the old state stay valid. An
     /// error may come after the rename, so the caller must not continue with the old state.
-    pub(crate) fn install(mut self) -> Result<(StateFile, Progress), SnapshotError> {
+    pub(crate) fn install(mut self) -> Result<(StateFile, AppliedProgress), SnapshotError> {
         self.file.keep = true;
         let config = &self.file.config;
         config.disk.rename(STATE_NEW, STATE).map_err(io_failed("rename", config))?;

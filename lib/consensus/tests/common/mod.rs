@@ -52,6 +52,7 @@ impl StateMachine for Registers {
         let mut words = text.splitn(3, ' ');
         let (verb, name, value) =
             (words.next().unwrap(), words.next().unwrap(), words.next().unwrap_or(""));
+
         let old = batch.get(REGISTER, name.as_bytes())?;
         match verb {
             "set" => {
@@ -107,7 +108,7 @@ pub(crate) async fn open(dir: &Path) -> Group<Registers> {
     group
 }
 
-pub(crate) async fn ask(group: &Group<Registers>, command: &str) -> String {
+pub(crate) async fn propose(group: &Group<Registers>, command: &str) -> String {
     group.propose(Bytes::copy_from_slice(command.as_bytes())).await.unwrap()
 }
 

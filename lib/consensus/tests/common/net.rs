@@ -1,8 +1,8 @@
 //! A network in memory for groups of several replicas. Messages wait until the test delivers them.
 //!
-//! Time passes only by [`Net::tick`], so the test decides what happens in which order, and no clock
-//! does. Each replica runs as a simulated node. Its loops are tasks on the test's own thread, which
-//! have run when a round is over.
+//! Time passes only by [`TestCluster::tick`], so the test decides what happens in which order, and
+//! no clock does. Each replica runs as a simulated node. Its loops are tasks on the test's own
+//! thread, which have run when a round is over.
 
 #![allow(dead_code, reason = "each test uses its part")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -25,7 +25,7 @@ use wire::status::{Failure, Status};
 use super::{Registers, config};
 
 /// The maximum number of ticks that a test waits for something, elections included.
-const PATIENCE_TICKS: usize = 400;
+const TIMEOUT_TICKS: usize = 400;
 
 /// How often the loops of all replicas run in a round.
 const TURNS: usize = 16;
@@ -47,7 +47,7 @@ pub(crate) enum SnapshotFault {
 }
 
 #[derive(Default)]
-struct Wires {
+struct NetworkState {
     endpoints: BTreeMap<u64, Group<Registers>>,
     /// Endpoints whose number is not their raft id, by address.
     elsewhere: BTreeMap<HostPort, u64>,
@@ -56,7 +56,7 @@ struct Wires {
     /// Batches that wait, in the order in which they will arrive.
     queue: Vec<(u64, u64, Bytes)>,
     /// Everything that was ever sent, so that it can be sent again.
-    past: Vec<(u64, u64, Bytes)>,
+    history: Vec<(u64, u64, Bytes)>,
     twice: bool,
     backwards: bool,
     /// The faults that are still to come, the next one first.
@@ -68,18 +68,18 @@ struct Wires {
 }
 
 /// One replica's end of the network.
-struct End {
+struct MemoryTransport {
     from: u64,
-    wires: Arc<Mutex<Wires>>,
+    network: Arc<Mutex<NetworkState>>,
 }
 
 #[async_trait]
-impl PeerTransport for End {
+impl PeerTransport for MemoryTransport {
     fn send(&self, _group: &str, to: &Member, batch: Bytes) {
-        let mut wires = self.wires.lock().unwrap();
-        let to = wires.elsewhere.get(&to.address).copied().unwrap_or(to.raft_id);
-        wires.queue.push((self.from, to, batch.clone()));
-        wires.past.push((self.from, to, batch));
+        let mut network = self.network.lock().unwrap();
+        let to = network.elsewhere.get(&to.address).copied().unwrap_or(to.raft_id);
+        network.queue.push((self.from, to, batch.clone()));
+        network.history.push((self.from, to, batch));
     }
 
     async fn send_snapshot(
@@ -90,22 +90,24 @@ impl PeerTransport for End {
         body: SnapshotStream,
     ) -> Result<(), Failure> {
         let (endpoint, fault, held) = {
-            let mut wires = self.wires.lock().unwrap();
-            let is_cut = wires.cut.contains(&(self.from, to.raft_id));
-            let Some(endpoint) = wires.endpoints.get(&to.raft_id).filter(|_| !is_cut).cloned()
+            let mut network = self.network.lock().unwrap();
+            let is_cut = network.cut.contains(&(self.from, to.raft_id));
+            let Some(endpoint) = network.endpoints.get(&to.raft_id).filter(|_| !is_cut).cloned()
             else {
                 return Err(Failure::new(Status::Retry, "the way is cut"));
             };
-            wires.snapshots.push((self.from, to.raft_id, head.clone()));
+            network.snapshots.push((self.from, to.raft_id, head.clone()));
             let fault =
-                (!wires.snapshot_faults.is_empty()).then(|| wires.snapshot_faults.remove(0));
-            (endpoint, fault, wires.held.subscribe())
+                (!network.snapshot_faults.is_empty()).then(|| network.snapshot_faults.remove(0));
+            (endpoint, fault, network.held.subscribe())
         };
+
         let mut head = head.to_vec();
         if let Some(SnapshotFault::Head(at)) = fault {
             let at = at % head.len();
             head[at] ^= 1;
         }
+
         let node = Some(u32::try_from(to.raft_id).unwrap());
         let body = faulty(body, fault, held);
         platform::node::scope(node, endpoint.receive_snapshot(Bytes::from(head), body)).await
@@ -123,6 +125,7 @@ fn faulty(
         let short: Vec<_> = piece.chunks(PIECE_BYTES).map(Bytes::copy_from_slice).collect();
         stream::iter(short)
     });
+
     let limit = match fault {
         Some(SnapshotFault::Broken(count) | SnapshotFault::Short(count)) => count,
         _ => usize::MAX,
@@ -133,6 +136,7 @@ fn faulty(
         }
         _ => None,
     };
+
     let pieces = pieces.take(limit).enumerate().then(move |(number, piece)| {
         let mut held = held.clone();
         async move {
@@ -148,8 +152,8 @@ fn faulty(
 }
 
 /// Replicas, each in a directory of its own.
-pub(crate) struct Net {
-    wires: Arc<Mutex<Wires>>,
+pub(crate) struct TestCluster {
+    network: Arc<Mutex<NetworkState>>,
     dirs: BTreeMap<u64, tempfile::TempDir>,
     /// Disks in memory, for the replicas that have one.
     disks: BTreeMap<u64, SimulatedDisk>,
@@ -166,14 +170,14 @@ pub(crate) fn member(raft_id: u64) -> Member {
     }
 }
 
-impl Net {
+impl TestCluster {
     /// Starts a group of `count` voters.
-    pub(crate) fn new(count: u64) -> Net {
-        Net::with(count, |_| ())
+    pub(crate) fn new(count: u64) -> TestCluster {
+        TestCluster::with(count, |_| ())
     }
 
-    pub(crate) fn with(count: u64, adjust: fn(&mut GroupConfig)) -> Net {
-        Net::on_disks(count, BTreeMap::new(), adjust)
+    pub(crate) fn with(count: u64, adjust: fn(&mut GroupConfig)) -> TestCluster {
+        TestCluster::on_disks(count, BTreeMap::new(), adjust)
     }
 
     /// Starts a group whose replicas have these disks, and directories where there is none.
@@ -181,9 +185,10 @@ impl Net {
         count: u64,
         disks: BTreeMap<u64, SimulatedDisk>,
         adjust: fn(&mut GroupConfig),
-    ) -> Net {
+    ) -> TestCluster {
         let voters: Vec<_> = (1..=count).map(member).collect();
-        let mut net = Net { wires: Arc::default(), dirs: BTreeMap::new(), disks, voters, adjust };
+        let mut net =
+            TestCluster { network: Arc::default(), dirs: BTreeMap::new(), disks, voters, adjust };
         for raft_id in 1..=count {
             net.start(raft_id);
         }
@@ -195,7 +200,7 @@ impl Net {
         let config = self.config(raft_id);
         let node = Some(u32::try_from(raft_id).unwrap());
         let group = platform::node::enter(node, || Group::open(config, Registers::new()).unwrap());
-        self.wires.lock().unwrap().endpoints.insert(raft_id, group.clone());
+        self.network.lock().unwrap().endpoints.insert(raft_id, group.clone());
         group
     }
 
@@ -205,7 +210,7 @@ impl Net {
         let node = Some(u32::try_from(raft_id).unwrap());
         let group =
             platform::node::enter(node, || Group::open(config, Registers::wrong()).unwrap());
-        self.wires.lock().unwrap().endpoints.insert(raft_id, group.clone());
+        self.network.lock().unwrap().endpoints.insert(raft_id, group.clone());
         group
     }
 
@@ -237,19 +242,21 @@ impl Net {
         let mut config = self.config(raft_id);
         config.disk = consensus::directory(dir.path()).unwrap();
         config.member = Some(Member { address: address.clone(), ..member(raft_id) });
-        config.transport = Some(Arc::new(End { from: number, wires: Arc::clone(&self.wires) }));
+        config.transport =
+            Some(Arc::new(MemoryTransport { from: number, network: Arc::clone(&self.network) }));
         self.dirs.insert(number, dir);
+
         let node = Some(u32::try_from(number).unwrap());
         let group = platform::node::enter(node, || Group::open(config, Registers::new()).unwrap());
-        let mut wires = self.wires.lock().unwrap();
-        wires.elsewhere.insert(address, number);
-        wires.endpoints.insert(number, group.clone());
+        let mut network = self.network.lock().unwrap();
+        network.elsewhere.insert(address, number);
+        network.endpoints.insert(number, group.clone());
         group
     }
 
     /// Stops a replica in an orderly way.
     pub(crate) async fn stop(&self, raft_id: u64) {
-        let group = self.wires.lock().unwrap().endpoints.remove(&raft_id).unwrap();
+        let group = self.network.lock().unwrap().endpoints.remove(&raft_id).unwrap();
         let stopping = group.shutdown();
         tokio::pin!(stopping);
         loop {
@@ -262,18 +269,18 @@ impl Net {
     }
 
     pub(crate) fn group(&self, raft_id: u64) -> Group<Registers> {
-        self.wires.lock().unwrap().endpoints[&raft_id].clone()
+        self.network.lock().unwrap().endpoints[&raft_id].clone()
     }
 
     pub(crate) fn groups(&self) -> Vec<Group<Registers>> {
-        self.wires.lock().unwrap().endpoints.values().cloned().collect()
+        self.network.lock().unwrap().endpoints.values().cloned().collect()
     }
 
     // Faults.
 
     /// Drops everything that goes from `from` to `to`, from now on.
     pub(crate) fn cut(&self, from: u64, to: u64) {
-        self.wires.lock().unwrap().cut.insert((from, to));
+        self.network.lock().unwrap().cut.insert((from, to));
     }
 
     /// Drops everything that goes to or from `raft_id`, from now on.
@@ -285,38 +292,38 @@ impl Net {
     }
 
     pub(crate) fn heal(&self) {
-        self.wires.lock().unwrap().cut.clear();
+        self.network.lock().unwrap().cut.clear();
     }
 
     /// From now on every batch arrives twice, and later ones before earlier ones.
-    pub(crate) fn garble(&self) {
-        let mut wires = self.wires.lock().unwrap();
-        (wires.twice, wires.backwards) = (true, true);
+    pub(crate) fn duplicate_and_reorder(&self) {
+        let mut network = self.network.lock().unwrap();
+        (network.twice, network.backwards) = (true, true);
     }
 
     /// Sends everything again that was ever sent.
-    pub(crate) fn repeat_the_past(&self) {
-        let mut wires = self.wires.lock().unwrap();
-        let past = wires.past.clone();
-        wires.queue.extend(past);
+    pub(crate) fn replay_history(&self) {
+        let mut network = self.network.lock().unwrap();
+        let history = network.history.clone();
+        network.queue.extend(history);
     }
 
     /// Sets the faults of the next snapshots.
     pub(crate) fn fail_snapshots(&self, faults: &[SnapshotFault]) {
-        self.wires.lock().unwrap().snapshot_faults = faults.to_vec();
+        self.network.lock().unwrap().snapshot_faults = faults.to_vec();
     }
 
     /// Holds the snapshots that are on their way, or lets them go on.
     pub(crate) fn hold_snapshots(&self, held: bool) {
-        self.wires.lock().unwrap().held.send_replace(held);
+        self.network.lock().unwrap().held.send_replace(held);
     }
 
     /// Returns the snapshots that began: sender, receiver and what precedes the rows.
     pub(crate) fn snapshots(&self) -> Vec<(u64, u64, Bytes)> {
-        self.wires.lock().unwrap().snapshots.clone()
+        self.network.lock().unwrap().snapshots.clone()
     }
 
-    /// Returns the settings that [`Net::start`] would use for a replica.
+    /// Returns the settings that [`TestCluster::start`] would use for a replica.
     pub(crate) fn config(&mut self, raft_id: u64) -> GroupConfig {
         let is_first = self.voters.iter().any(|voter| voter.raft_id == raft_id);
         let dir = self.dirs.entry(raft_id).or_insert_with(|| tempfile::tempdir().unwrap());
@@ -326,10 +333,14 @@ impl Net {
             member: Some(member(raft_id)),
             voters: if is_first { self.voters.clone() } else { Vec::new() },
             join: !is_first,
-            transport: Some(Arc::new(End { from: raft_id, wires: Arc::clone(&self.wires) })),
+            transport: Some(Arc::new(MemoryTransport {
+                from: raft_id,
+                network: Arc::clone(&self.network),
+            })),
             tick: Duration::ZERO,
             ..config(dir.path())
         };
+
         if let Some(disk) = self.disks.get(&raft_id) {
             config.disk = Arc::new(disk.clone());
         }
@@ -345,15 +356,15 @@ impl Net {
     /// on in this process, so it comes back in a copy of its directory.
     pub(crate) fn kill(&mut self, raft_id: u64) -> Group<Registers> {
         platform::node::kill(u32::try_from(raft_id).unwrap());
-        self.wires.lock().unwrap().endpoints.remove(&raft_id);
+        self.network.lock().unwrap().endpoints.remove(&raft_id);
         let copy = tempfile::tempdir().unwrap();
         super::copy_dir(self.dirs[&raft_id].path(), copy.path());
         self.dirs.insert(raft_id, copy);
         self.start(raft_id)
     }
 
-    pub(crate) fn past(&self) -> Vec<(u64, u64, Bytes)> {
-        self.wires.lock().unwrap().past.clone()
+    pub(crate) fn history(&self) -> Vec<(u64, u64, Bytes)> {
+        self.network.lock().unwrap().history.clone()
     }
 
     // Progress.
@@ -361,12 +372,13 @@ impl Net {
     /// Delivers what waits. Returns whether there was anything.
     async fn deliver(&self) -> bool {
         let (mut batches, endpoints, cut, twice) = {
-            let mut wires = self.wires.lock().unwrap();
-            let batches = std::mem::take(&mut wires.queue);
+            let mut network = self.network.lock().unwrap();
+            let batches = std::mem::take(&mut network.queue);
             let batches =
-                if wires.backwards { batches.into_iter().rev().collect() } else { batches };
-            (batches, wires.endpoints.clone(), wires.cut.clone(), wires.twice)
+                if network.backwards { batches.into_iter().rev().collect() } else { batches };
+            (batches, network.endpoints.clone(), network.cut.clone(), network.twice)
         };
+
         let any = !batches.is_empty();
         if twice {
             batches.extend(batches.clone());
@@ -407,7 +419,7 @@ impl Net {
 
     /// Lets time pass until `wanted` returns something.
     pub(crate) async fn until<T>(&self, what: &str, mut wanted: impl FnMut() -> Option<T>) -> T {
-        for _ in 0..PATIENCE_TICKS {
+        for _ in 0..TIMEOUT_TICKS {
             if let Some(found) = wanted() {
                 return found;
             }
@@ -420,7 +432,7 @@ impl Net {
     /// Lets time pass until a future is done.
     pub(crate) async fn during<T>(&self, future: impl Future<Output = T>) -> T {
         tokio::pin!(future);
-        for _ in 0..PATIENCE_TICKS {
+        for _ in 0..TIMEOUT_TICKS {
             tokio::select! {
                 biased;
                 done = &mut future => return done,
@@ -437,7 +449,7 @@ impl Net {
 
     pub(crate) async fn leader_among(&self, ids: &[u64]) -> Group<Registers> {
         self.until("a leader", || {
-            let endpoints = self.wires.lock().unwrap().endpoints.clone();
+            let endpoints = self.network.lock().unwrap().endpoints.clone();
             let among: Vec<_> = ids.iter().filter_map(|id| endpoints.get(id).cloned()).collect();
             let newest = among.iter().map(|group| group.status().term).max()?;
             among

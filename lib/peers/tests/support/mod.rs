@@ -33,13 +33,13 @@ pub(crate) fn member(address: &HostPort) -> Member {
 }
 
 /// A snapshot's head, and its bytes or the failure that ended it.
-pub(crate) type Taken = (Bytes, Result<Vec<u8>, Failure>);
+pub(crate) type RecordedSnapshot = (Bytes, Result<Vec<u8>, Failure>);
 
 /// A replica of group `om`.
 pub(crate) struct FakeGroup {
     pub(crate) batches: watch::Sender<Vec<Bytes>>,
     /// The last snapshot.
-    pub(crate) snapshot: Mutex<Option<Taken>>,
+    pub(crate) snapshot: Mutex<Option<RecordedSnapshot>>,
     /// Each batch waits for a permit.
     pub(crate) gate: Semaphore,
 }
@@ -83,6 +83,7 @@ impl PeerEndpoint for FakeGroup {
         if &head[..] == b"unwanted" {
             return Err(Failure::new(Status::Refused, "another snapshot is being installed"));
         }
+
         let mut bytes = Vec::new();
         let mut outcome = Ok(());
         while let Some(piece) = body.next().await {

@@ -23,9 +23,9 @@ const FRUIT: Table = Table::new(0, "fruit");
 const INDEX: u64 = 700;
 const SNAPSHOT_TERM: u64 = 6;
 
-struct Nothing;
+struct NoopMachine;
 
-impl StateMachine for Nothing {
+impl StateMachine for NoopMachine {
     type Reply = ();
     const TABLES: &'static [Table] = &[FRUIT];
 
@@ -50,22 +50,25 @@ fn config(disk: Arc<dyn DiskIo>) -> GroupConfig {
 fn snapshot() -> (Bytes, Vec<Bytes>) {
     let disk: Arc<dyn DiskIo> = Arc::new(SimulatedDisk::new(64 << 20));
     let config = config(disk);
-    let opened = recover::<Nothing>(&config).unwrap();
+    let opened = recover::<NoopMachine>(&config).unwrap();
+
     let txn = opened.state.begin().unwrap();
-    let mut batch = WriteBatch::new(&txn, Nothing::TABLES, 0);
+    let mut batch = WriteBatch::new(&txn, NoopMachine::TABLES, 0);
     (0..50_u32).for_each(|row| batch.put(FRUIT, &row.to_be_bytes(), b"from the leader").unwrap());
-    let progress = Progress {
+    let progress = AppliedProgress {
         applied_index: INDEX,
         applied_term: SNAPSHOT_TERM,
         state_hash: batch.state_hash(),
         conf_state: ConfState { voters: vec![1, 2, 3], ..ConfState::default() },
-        ..Progress::default()
+        ..AppliedProgress::default()
     };
     drop(batch);
     put_progress(&txn, &progress).unwrap();
     txn.commit().unwrap();
+
     let mut source =
-        SnapshotSource::new(opened.state.database(), Nothing::TABLES, config.cluster_id).unwrap();
+        SnapshotSource::new(opened.state.database(), NoopMachine::TABLES, config.cluster_id)
+            .unwrap();
     let mut pieces = Vec::new();
     while let Some(piece) = source.next_piece().unwrap() {
         pieces.push(piece);
@@ -76,7 +79,7 @@ fn snapshot() -> (Bytes, Vec<Bytes>) {
 /// Returns the disk of a replica that has voted, and has entries that were never committed.
 fn follower(vote: &HardState) -> SimulatedDisk {
     let disk = SimulatedDisk::new(64 << 20);
-    let mut opened = recover::<Nothing>(&config(Arc::new(disk.clone()))).unwrap();
+    let mut opened = recover::<NoopMachine>(&config(Arc::new(disk.clone()))).unwrap();
     let entries: Vec<_> = (1..=60)
         .map(|index| RaftEntry {
             index,
@@ -85,23 +88,26 @@ fn follower(vote: &HardState) -> SimulatedDisk {
             ..RaftEntry::default()
         })
         .collect();
+
     opened.log.append(&entries, vote).unwrap();
     opened.log.sync().unwrap();
     disk
 }
 
 /// Does with a snapshot what the threads do, one step after the other.
-fn take_in(disk: Arc<dyn DiskIo>, head: &[u8], pieces: &[Bytes], vote: &HardState) {
+fn install_snapshot(disk: Arc<dyn DiskIo>, head: &[u8], pieces: &[Bytes], vote: &HardState) {
     let config = config(disk);
-    let Opened { replica: _replica, reserve, state, progress, log } =
-        recover::<Nothing>(&config).unwrap();
+    let RecoveredReplica { replica: _replica, reserve, state, progress, log } =
+        recover::<NoopMachine>(&config).unwrap();
     let mut store = LogStore::new("test", Box::new(log), vote.clone(), progress.conf_state);
+
     let head = SnapshotHead::decode(head).unwrap();
-    let state_config = state_config::<Nothing>(&config, &reserve);
+    let state_config = state_config::<NoopMachine>(&config, &reserve);
     let mut receiver =
         SnapshotReceiver::begin(state_config, &ReceiverSlot::default(), head, 0).unwrap();
     pieces.iter().for_each(|piece| receiver.push(piece).unwrap());
     let received = receiver.finish().unwrap();
+
     let (installed, mut progress) = received.install().unwrap();
     drop(state);
     store.restart_at(INDEX, SNAPSHOT_TERM, &HardState { commit: INDEX, ..vote.clone() });
@@ -112,14 +118,15 @@ fn check(disk: &SimulatedDisk, vote: &HardState, after: u64) -> bool {
     let mut is_new = false;
     // The second time there is nothing left to finish.
     for round in 0..2 {
-        let opened = recover::<Nothing>(&config(Arc::new(disk.clone())))
+        let opened = recover::<NoopMachine>(&config(Arc::new(disk.clone())))
             .unwrap_or_else(|error| panic!("after {after}, {round}: {error}"));
-        let Progress { applied_index, applied_term, installed, .. } = opened.progress;
+        let AppliedProgress { applied_index, applied_term, installed, .. } = opened.progress;
         is_new = applied_index == INDEX;
         assert!(!installed && (is_new || applied_index == 0), "after {after}");
         assert_eq!(opened.log.term(applied_index), Some(applied_term));
         let rows = opened.state.view().unwrap().seek(FRUIT, b"", None).unwrap();
         assert_eq!(rows.is_some(), is_new);
+
         let found = opened.log.hard_state();
         if vote.term >= SNAPSHOT_TERM {
             assert_eq!((found.term, found.vote), (vote.term, vote.vote), "after {after}");
@@ -141,8 +148,9 @@ fn crash_everywhere(vote: &HardState, as_noted: &HardState) {
         // A clone that has locked the disk dies with the machine. As a simulated node, it does not
         // end the test.
         let handle: Arc<dyn DiskIo> = Arc::new(disk.clone());
-        let run = || take_in(handle, &head, &pieces, as_noted);
+        let run = || install_snapshot(handle, &head, &pieces, as_noted);
         let outcome = catch_unwind(AssertUnwindSafe(|| node::enter(Some(1), run)));
+
         if disk.cancel_crash() {
             outcome.unwrap();
             assert!(check(&disk, vote, operations));
@@ -172,32 +180,35 @@ fn a_wiped_replica_does_not_begin_anew_under_its_old_id() {
         marker: Some(Marker::new(Arc::new(notes.clone()))),
         ..config(Arc::new(data.clone()))
     };
+
     // After a crash in between there is neither of them, or the directory alone.
     for operations in 1.. {
         data.crash_after(operations, operations);
         let made = catch_unwind(AssertUnwindSafe(|| {
-            node::enter(Some(1), || recover::<Nothing>(&on(&data)))
+            node::enter(Some(1), || recover::<NoopMachine>(&on(&data)))
         }));
         if data.cancel_crash() {
             made.unwrap().unwrap();
             break;
         }
     }
-    drop(recover::<Nothing>(&on(&data)).unwrap());
+
+    drop(recover::<NoopMachine>(&on(&data)).unwrap());
     notes.crash(7);
-    drop(recover::<Nothing>(&on(&data)).unwrap());
+    drop(recover::<NoopMachine>(&on(&data)).unwrap());
 
     let empty = SimulatedDisk::new(64 << 20);
-    let Err(refused) = recover::<Nothing>(&on(&empty)) else { panic!("it began anew") };
+    let Err(refused) = recover::<NoopMachine>(&on(&empty)) else { panic!("it began anew") };
     let text = refused.to_string();
     assert!(
         matches!(refused, OpenError::Wiped { raft_id: 2, .. }) && text.contains("add-node"),
         "{text}"
     );
     assert_eq!(empty.contents("identity"), None, "nothing was made");
+
     // Another id, or another incarnation, has not lived.
     let next = GroupConfig { raft_id: 4, incarnation: Uuid::from_u128(9), ..on(&empty) };
-    drop(recover::<Nothing>(&next).unwrap());
+    drop(recover::<NoopMachine>(&next).unwrap());
 }
 
 #[test]
@@ -205,7 +216,8 @@ fn without_the_mark_a_log_that_does_not_fit_is_refused() {
     let (head, pieces) = snapshot();
     let vote = HardState { term: 8, vote: 3, ..HardState::default() };
     let disk = follower(&vote);
-    take_in(Arc::new(disk.clone()), &head, &pieces, &vote);
+    install_snapshot(Arc::new(disk.clone()), &head, &pieces, &vote);
+
     // An older log under the newer state.
     let old = follower(&vote);
     for name in disk.list().unwrap() {
@@ -220,6 +232,7 @@ fn without_the_mark_a_log_that_does_not_fit_is_refused() {
             file.write_at(0, &[&old.contents(&name).unwrap()]).unwrap();
         }
     }
-    let Err(refused) = recover::<Nothing>(&config(Arc::new(disk))) else { panic!("it opened") };
+
+    let Err(refused) = recover::<NoopMachine>(&config(Arc::new(disk))) else { panic!("it opened") };
     assert!(matches!(refused, OpenError::Log(LogError::Damaged { .. })), "{refused}");
 }

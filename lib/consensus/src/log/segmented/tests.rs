@@ -14,7 +14,7 @@ const SEGMENT_BYTES: u64 = 16 << 10;
 fn config(dir: &Path) -> LogConfig {
     LogConfig {
         disk: Arc::new(Directory::open(dir).unwrap()),
-        identity: Identity { cluster_id: uuid::Uuid::from_u128(7), raft_id: 1 },
+        identity: ReplicaIdentity { cluster_id: uuid::Uuid::from_u128(7), raft_id: 1 },
         segment_bytes: SEGMENT_BYTES,
         name: "test".to_owned(),
         checkpoint: 0,
@@ -61,6 +61,7 @@ fn entries_survive_reopening_over_many_segments() {
     assert!(log.rolls() >= 4);
     let before = all(&log);
     assert_eq!(before.len(), 100);
+
     drop(log);
     let log = SegmentedLog::open(config(dir.path())).unwrap();
     assert_eq!(all(&log), before);
@@ -81,6 +82,7 @@ fn recycled_segments_carry_the_log_on() {
         log.maintain();
         let files = std::fs::read_dir(dir.path()).unwrap().count();
         assert!(files <= 6, "{files} files in round {round}");
+
         if round % 7 == 0 {
             let (first, before) = (log.first_index(), all(&log));
             drop(log);
@@ -99,12 +101,17 @@ fn a_log_is_written_and_recycled_without_opening_a_file() {
     let dir = tempfile::tempdir().unwrap();
     let config = LogConfig { disk: Arc::new(simulated.clone()), ..config(dir.path()) };
     let mut log = SegmentedLog::create(config.clone()).unwrap();
-    assert!(log.admit(SEGMENT_BYTES - SEGMENT_HEADER_SIZE - CONTROL_ROOM, 0), "with a spare");
+    assert!(
+        log.admit(SEGMENT_BYTES - SEGMENT_HEADER_SIZE - CONTROL_RESERVE_BYTES, 0),
+        "with a spare"
+    );
+
     simulated.set_faults(Faults { has_no_files: true, ..Faults::default() });
     while log.rolls() < 5 {
         fill(&mut log, 1, 900);
         log.compact(log.last_index() - 1).unwrap();
     }
+
     let (first, before) = (log.first_index(), all(&log));
     drop(log);
     simulated.set_faults(Faults::default());
@@ -122,15 +129,18 @@ fn a_conflict_replaces_the_tail_even_across_segments() {
         log.append(&[], &commit).unwrap();
     }
     let old = all(&log);
+
     let replaced: Vec<Entry> = (5..9).map(|index| entry(index, 2, 40)).collect();
     log.append(&replaced, &hard_state(2, 4)).unwrap();
     log.sync().unwrap();
     let expected: Vec<Entry> = old[..4].iter().cloned().chain(replaced).collect();
     assert_eq!(all(&log), expected);
+
     // Nothing is recycled yet, because the headers of the next segments still count the void
     // entries.
     log.compact(4).unwrap();
     let kept = all(&log);
+
     drop(log);
     let mut log = SegmentedLog::open(config(dir.path())).unwrap();
     assert_eq!((log.first_index(), all(&log)), (1, kept));
@@ -152,6 +162,7 @@ fn a_reset_keeps_term_and_vote() {
     fill(&mut log, 5, 10);
     let voted = HardState { vote: 3, ..hard_state(4, 5) };
     log.append(&[], &voted).unwrap();
+
     log.reset(100, 4).unwrap();
     for _ in 0..2 {
         assert_eq!((log.first_index(), log.last_index(), log.term(100)), (101, 100, Some(4)));
@@ -159,9 +170,11 @@ fn a_reset_keeps_term_and_vote() {
         drop(log);
         log = SegmentedLog::open(config(dir.path())).unwrap();
     }
+
     log.compact(100).unwrap();
     assert_eq!(log.segments.len(), 1, "what is void goes");
     fill_term(&mut log, 4);
+
     // A replica has not voted in a term that it never saw.
     log.reset(200, 9).unwrap();
     for _ in 0..2 {
@@ -178,12 +191,14 @@ fn damage_below_a_synced_record_is_refused() {
     for _ in 0..3 {
         fill(&mut log, 2, 100);
     }
+
     let path = dir.path().join(&log.last_segment().name);
     let (_, at) = log.segment_of(2).unwrap();
     drop(log);
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[at as usize + 60] ^= 1;
     std::fs::write(&path, &bytes).unwrap();
+
     let Err(error) = SegmentedLog::open(config(dir.path())) else { panic!("opened a damaged log") };
     let text = error.to_string();
     assert!(
@@ -202,6 +217,7 @@ fn missing_or_foreign_segments_are_refused() {
     let paths: Vec<PathBuf> =
         log.segments.iter().map(|segment| dir.path().join(&segment.name)).collect();
     drop(log);
+
     for path in &paths[1..] {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
@@ -211,9 +227,11 @@ fn missing_or_foreign_segments_are_refused() {
             "{path:?}"
         );
     }
+
     let mut foreign = config(dir.path());
     foreign.identity.raft_id = 2;
     assert!(matches!(SegmentedLog::open(foreign), Err(LogError::Foreign { .. })));
+
     let empty = tempfile::tempdir().unwrap();
     assert!(matches!(SegmentedLog::open(config(empty.path())), Err(LogError::Damaged { .. })));
 }
@@ -223,6 +241,7 @@ fn garbage_behind_a_cut_never_continues_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = SegmentedLog::create(config(dir.path())).unwrap();
     fill(&mut log, 1, 48);
+
     // This batch is never synced. Its first record is torn, the others reached the disk.
     let batch: Vec<Entry> = (2..8).map(|index| entry(index, 1, 48)).collect();
     log.append(&batch, &hard_state(1, 1)).unwrap();
@@ -232,6 +251,7 @@ fn garbage_behind_a_cut_never_continues_the_log() {
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[torn as usize] ^= 1;
     std::fs::write(&path, &bytes).unwrap();
+
     // The new record is as long as the torn one, so the next old record begins exactly where the
     // log continues.
     let mut log = SegmentedLog::open(config(dir.path())).unwrap();
@@ -253,6 +273,7 @@ fn a_crash_in_the_middle_of_a_roll_is_finished() {
     while log.rolls() == 0 {
         fill(&mut log, 1, 900);
     }
+
     // Between seal and rename the new segment still has a spare's name.
     let path = dir.path().join(&log.last_segment().name);
     let expected = log.last_index() - 1;
@@ -262,6 +283,7 @@ fn a_crash_in_the_middle_of_a_roll_is_finished() {
     let mut bytes = std::fs::read(dir.path().join("spare.0000")).unwrap();
     bytes[SEGMENT_HEADER_SIZE as usize..].fill(0);
     std::fs::write(dir.path().join("spare.0000"), &bytes).unwrap();
+
     let mut log = SegmentedLog::open(config(dir.path())).unwrap();
     assert_eq!(log.last_index(), expected);
     fill(&mut log, 3, 100);
@@ -273,14 +295,19 @@ fn admission_promises_only_what_fits() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = SegmentedLog::create(config(dir.path())).unwrap();
     assert!(log.admit(1000, 0));
-    assert!(log.admit(SEGMENT_BYTES - SEGMENT_HEADER_SIZE - CONTROL_ROOM, 0), "with a spare");
+    assert!(
+        log.admit(SEGMENT_BYTES - SEGMENT_HEADER_SIZE - CONTROL_RESERVE_BYTES, 0),
+        "with a spare"
+    );
     assert!(!log.admit(SEGMENT_BYTES, 0));
+
     // No further segment can be made here.
     log.maintain();
     log.poll_preparing(true);
     let spares = std::mem::take(&mut log.spares);
     let disk = std::mem::replace(&mut log.config.disk, Arc::new(SimulatedDisk::new(0)));
     log.preparer = None;
+
     let mut appended = 0;
     while log.admit(1000, 2000) {
         fill(&mut log, 1, 900);
@@ -288,6 +315,7 @@ fn admission_promises_only_what_fits() {
     }
     assert!(appended > 5 && log.rolls() == 0);
     assert!(log.admit(1000, 0), "what frees space may use the rest");
+
     log.config.disk = disk;
     log.preparer = None;
     log.spares = spares;
@@ -297,7 +325,7 @@ fn admission_promises_only_what_fits() {
 
 /// A step of a random run.
 #[derive(Debug, Clone)]
-enum Step {
+enum LogOperation {
     Append { count: u64, size: usize, sync: bool },
     Conflict { back: u64, size: usize },
     Commit { ahead: u64 },
@@ -305,18 +333,19 @@ enum Step {
     Reopen,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = LogOperation> {
     prop_oneof![
-        6 => (1..6u64, 0..3000usize, any::<bool>()).prop_map(|(count, size, sync)| Step::Append { count, size, sync }),
-        2 => (1..8u64, 0..500usize).prop_map(|(back, size)| Step::Conflict { back, size }),
-        3 => (0..10u64).prop_map(|ahead| Step::Commit { ahead }),
-        2 => (0..5u64).prop_map(|behind| Step::Compact { behind }),
-        1 => Just(Step::Reopen),
+        6 => (1..6u64, 0..3000usize, any::<bool>())
+            .prop_map(|(count, size, sync)| LogOperation::Append { count, size, sync }),
+        2 => (1..8u64, 0..500usize).prop_map(|(back, size)| LogOperation::Conflict { back, size }),
+        3 => (0..10u64).prop_map(|ahead| LogOperation::Commit { ahead }),
+        2 => (0..5u64).prop_map(|behind| LogOperation::Compact { behind }),
+        1 => Just(LogOperation::Reopen),
     ]
 }
 
 /// A log beside a plain list of what it must hold.
-struct Modelled {
+struct ModelledLog {
     dir: tempfile::TempDir,
     log: Option<SegmentedLog>,
     /// All entries from the very first one on. Entry i is at position i - 1.
@@ -327,11 +356,11 @@ struct Modelled {
     synced: Vec<Entry>,
 }
 
-impl Modelled {
+impl ModelledLog {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let log = Some(SegmentedLog::create(config(dir.path())).unwrap());
-        Modelled { dir, log, model: Vec::new(), term: 1, commit: 0, synced: Vec::new() }
+        ModelledLog { dir, log, model: Vec::new(), term: 1, commit: 0, synced: Vec::new() }
     }
 
     fn append(&mut self, from: u64, count: u64, size: usize, sync: bool) {
@@ -347,24 +376,24 @@ impl Modelled {
         }
     }
 
-    fn run(&mut self, step: &Step) {
+    fn run(&mut self, step: &LogOperation) {
         let last = self.model.len() as u64;
         match *step {
-            Step::Append { count, size, sync } => self.append(last + 1, count, size, sync),
-            Step::Conflict { back, size } => {
+            LogOperation::Append { count, size, sync } => self.append(last + 1, count, size, sync),
+            LogOperation::Conflict { back, size } => {
                 self.term += 1;
                 self.append((last + 1).saturating_sub(back).max(self.commit + 1), 1, size, true);
             }
-            Step::Commit { ahead } => {
+            LogOperation::Commit { ahead } => {
                 self.commit =
                     (self.commit + ahead).min(self.synced.len().min(self.model.len()) as u64);
                 self.append(last + 1, 0, 0, false);
             }
-            Step::Compact { behind } => {
+            LogOperation::Compact { behind } => {
                 let index = self.commit.saturating_sub(behind);
                 self.log.as_mut().unwrap().compact(index).unwrap();
             }
-            Step::Reopen => {
+            LogOperation::Reopen => {
                 self.log = None;
                 self.log = Some(SegmentedLog::open(config(self.dir.path())).unwrap());
                 self.synced = self.model.clone();
@@ -389,28 +418,32 @@ proptest! {
 
     #[test]
     fn behaves_like_a_list(steps in prop::collection::vec(step(), 1..40)) {
-        let mut modelled = Modelled::new();
+        let mut modelled = ModelledLog::new();
         for step in &steps {
             modelled.run(step);
         }
         modelled.check()?;
-        modelled.run(&Step::Reopen);
+        modelled.run(&LogOperation::Reopen);
         modelled.check()?;
     }
 
     #[test]
     fn a_mutated_log_never_gives_other_entries(
         steps in prop::collection::vec(step(), 1..25),
-        damage in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 1..=255u8, 1..64usize), 1..3),
+        damage in prop::collection::vec(
+            (any::<prop::sample::Index>(), any::<prop::sample::Index>(), 1..=255u8, 1..64usize),
+            1..3,
+        ),
     ) {
-        let mut modelled = Modelled::new();
+        let mut modelled = ModelledLog::new();
         for step in &steps {
             modelled.run(step);
         }
         let first = modelled.log.as_ref().unwrap().first_index();
         modelled.log = None;
-        let mut files: Vec<PathBuf> =
-            std::fs::read_dir(modelled.dir.path()).unwrap().map(|item| item.unwrap().path()).collect();
+
+        let items = std::fs::read_dir(modelled.dir.path()).unwrap();
+        let mut files: Vec<PathBuf> = items.map(|item| item.unwrap().path()).collect();
         files.retain(|path| !path.ends_with("lock"));
         files.sort();
         for (file, at, mask, size) in &damage {
@@ -423,6 +456,7 @@ proptest! {
             }
             std::fs::write(path, &bytes).unwrap();
         }
+
         if let Ok(log) = SegmentedLog::open(config(modelled.dir.path())) {
             // The log holds a prefix of what there was, and at least what was known to be
             // committed.
@@ -435,7 +469,9 @@ proptest! {
             // A cut may end before the last conflict was logged. Then the entries that it replaced
             // are back.
             let prefix = is_prefix_of(&modelled.model);
-            let older = found.iter().all(|entry| *entry == self::entry(entry.index, entry.term, entry.data.len()));
+            let older = found
+                .iter()
+                .all(|entry| *entry == self::entry(entry.index, entry.term, entry.data.len()));
             prop_assert!(prefix || older, "entries that were never appended");
         }
     }
@@ -447,10 +483,11 @@ proptest! {
         batch in 1..6u64,
         size in 0..2000usize,
     ) {
-        let mut modelled = Modelled::new();
+        let mut modelled = ModelledLog::new();
         for step in &steps {
             modelled.run(step);
         }
+
         // Everything so far is durable; the next batch is torn somewhere.
         modelled.append(modelled.model.len() as u64 + 1, 1, 10, true);
         let (rolls, start) = {
@@ -462,12 +499,14 @@ proptest! {
         prop_assume!(log.rolls() == rolls);
         let (end, path) = (log.position, modelled.dir.path().join(&log.last_segment().name));
         drop(log);
+
         let from = start + lost.index((end - start) as usize) as u64;
         let mut bytes = std::fs::read(&path).unwrap();
         for byte in &mut bytes[from as usize..end as usize] {
             *byte = 0;
         }
         std::fs::write(&path, &bytes).unwrap();
+
         let log = SegmentedLog::open(config(modelled.dir.path())).unwrap();
         prop_assert!(log.last_index() >= modelled.synced.len() as u64);
         let kept = log.last_index() as usize;
@@ -485,6 +524,7 @@ fn what_a_failed_sync_left_in_memory_is_not_believed() {
         log.append(&[entry(6, 1, 3000), entry(7, 1, 3000)], &hard_state(1, 5)).unwrap();
         disk.set_faults(Faults { next_sync_fails: true, ..Faults::default() });
         assert!(log.sync().is_err());
+
         // The process ends because of it and starts again. The machine and its page cache live on.
         disk.kill();
         drop(log);
@@ -492,6 +532,7 @@ fn what_a_failed_sync_left_in_memory_is_not_believed() {
         fill(&mut log, 3, 900);
         let last = log.last_index();
         let before = all(&log);
+
         drop(log);
         disk.crash(seed);
         let log = SegmentedLog::open(config()).unwrap();

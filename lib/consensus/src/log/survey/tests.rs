@@ -7,7 +7,7 @@ use platform::simulated::SimulatedDisk;
 use uuid::Uuid;
 
 use super::*;
-use crate::log::{Identity, Log, SegmentedLog};
+use crate::log::{Log, ReplicaIdentity, SegmentedLog};
 
 const CHECKPOINT: u64 = 40;
 const LAST: u64 = 60;
@@ -21,11 +21,12 @@ fn killed() -> (SimulatedDisk, LogConfig, Vec<u64>) {
     let disk = SimulatedDisk::new(16 << 20);
     let config = LogConfig {
         disk: Arc::new(disk.clone()),
-        identity: Identity { cluster_id: Uuid::from_u128(7), raft_id: 2 },
+        identity: ReplicaIdentity { cluster_id: Uuid::from_u128(7), raft_id: 2 },
         segment_bytes: 64 << 10,
         name: "test".to_owned(),
         checkpoint: CHECKPOINT,
     };
+
     let mut log = SegmentedLog::create(config.clone()).unwrap();
     for index in 1..=LAST {
         let hard_state = HardState { term: 3, vote: 3, commit: index - 1, ..HardState::default() };
@@ -33,54 +34,56 @@ fn killed() -> (SimulatedDisk, LogConfig, Vec<u64>) {
         log.sync().unwrap();
     }
     drop(log);
+
     let bytes = disk.contents("log.0000000000000001").unwrap();
-    let stands = |index: u64| {
+    let offset_of = |index: u64| {
         bytes.windows(100).position(|window| window == &entry(index).data[..]).unwrap() as u64
     };
-    (disk, config, (1..=LAST).map(stands).collect())
+    (disk, config, (1..=LAST).map(offset_of).collect())
 }
 
-fn survey_after(damage: &[(u64, u64)]) -> Survey {
-    let (disk, config, places) = killed();
+fn survey_after(damage: &[(u64, u64)]) -> LogSurvey {
+    let (disk, config, offsets) = killed();
     for (index, length) in damage {
         disk.damage(
             "log.0000000000000001",
-            places[*index as usize - 1],
+            offsets[*index as usize - 1],
             &vec![0xa5; *length as usize],
         );
     }
-    Survey::read(&config, (CHECKPOINT, 3)).unwrap()
+    LogSurvey::read(&config, (CHECKPOINT, 3)).unwrap()
 }
 
 #[test]
 fn a_replica_with_peers_loses_nothing_below_its_checkpoint() {
-    assert!(survey_after(&[]).is_whole(false));
-    assert!(survey_after(&[(5, 1), (17, 900), (CHECKPOINT, 1)]).is_whole(false));
-    let hurt = survey_after(&[(CHECKPOINT + 1, 1)]);
-    assert!(!hurt.is_whole(false) && !hurt.is_whole(true));
-    assert_eq!((hurt.kept().count(), hurt.lost()), (0, Some(LAST - CHECKPOINT)));
-    assert_eq!(hurt.beyond().count() as u64, LAST - CHECKPOINT - 1);
+    assert!(survey_after(&[]).is_lossless(false));
+    assert!(survey_after(&[(5, 1), (17, 900), (CHECKPOINT, 1)]).is_lossless(false));
+    let damaged = survey_after(&[(CHECKPOINT + 1, 1)]);
+    assert!(!damaged.is_lossless(false) && !damaged.is_lossless(true));
+    assert_eq!((damaged.kept().count(), damaged.lost()), (0, Some(LAST - CHECKPOINT)));
+    assert_eq!(damaged.beyond().count() as u64, LAST - CHECKPOINT - 1);
 }
 
 #[test]
 fn a_log_that_is_gone_has_lost_an_unknown_number_of_entries() {
     let (_, config, _) = killed();
     config.disk.remove("log.0000000000000001").unwrap();
-    let survey = Survey::read(&config, (CHECKPOINT, 3)).unwrap();
+    let survey = LogSurvey::read(&config, (CHECKPOINT, 3)).unwrap();
     assert_eq!(survey.lost(), None);
-    assert!(!survey.is_whole(true));
+    assert!(!survey.is_lossless(true));
 }
 
 #[test]
 fn a_cut_log_gives_no_index_of_a_lost_entry_again() {
     for is_gone in [false, true] {
-        let (disk, config, places) = killed();
+        let (disk, config, offsets) = killed();
         match is_gone {
             true => config.disk.remove("log.0000000000000001").unwrap(),
-            false => disk.damage("log.0000000000000001", places[CHECKPOINT as usize + 2], b"!"),
+            false => disk.damage("log.0000000000000001", offsets[CHECKPOINT as usize + 2], b"!"),
         }
-        let survey = Survey::read(&config, (CHECKPOINT, 3)).unwrap();
-        survey.begin_anew(&config, Some(b"made up".to_vec())).unwrap();
+
+        let survey = LogSurvey::read(&config, (CHECKPOINT, 3)).unwrap();
+        survey.rebuild(&config, Some(b"made up".to_vec())).unwrap();
         let log = SegmentedLog::open(config).unwrap();
         let entries = log.entries(CHECKPOINT + 1, log.last_index() + 1, u64::MAX).unwrap();
         let made_up = entries.iter().find(|entry| &entry.data[..] == b"made up").unwrap();
@@ -90,38 +93,41 @@ fn a_cut_log_gives_no_index_of_a_lost_entry_again() {
 
 #[test]
 fn a_vote_that_may_be_lost_is_not_guessed() {
-    let (disk, config, places) = killed();
+    let (disk, config, offsets) = killed();
     // Damages each hard state from this entry on. The next entry's record begins 64 bytes later and
     // stays readable.
-    for place in &places[CHECKPOINT as usize - 1..] {
-        disk.damage("log.0000000000000001", place + 104 + 40, &[0xa5]);
+    for offset in &offsets[CHECKPOINT as usize - 1..] {
+        disk.damage("log.0000000000000001", offset + 104 + 40, &[0xa5]);
     }
-    let survey = Survey::read(&config, (CHECKPOINT, 3)).unwrap();
-    assert!(survey.is_whole(true), "without peers a vote means nothing");
-    assert!(!survey.is_whole(false));
+    let survey = LogSurvey::read(&config, (CHECKPOINT, 3)).unwrap();
+    assert!(survey.is_lossless(true), "without peers a vote means nothing");
+    assert!(!survey.is_lossless(false));
 }
 
 #[test]
 fn the_new_log_keeps_vote_and_entries_whatever_step_a_crash_falls_on() {
     for operations in 1.. {
-        let (disk, config, places) = killed();
-        disk.damage("log.0000000000000001", places[7], b"!");
+        let (disk, config, offsets) = killed();
+        disk.damage("log.0000000000000001", offsets[7], b"!");
+
         disk.crash_after(operations, operations);
-        let made = Survey::read(&config, (CHECKPOINT, 3))
-            .and_then(|survey| survey.begin_anew(&config, None));
+        let made = LogSurvey::read(&config, (CHECKPOINT, 3))
+            .and_then(|survey| survey.rebuild(&config, None));
         let is_over = disk.cancel_crash();
         if is_over {
             assert_eq!(made.unwrap(), ["damaged.0000000000000001"]);
         }
+
         let log = match SegmentedLog::open(config.clone()) {
             Ok(log) => log,
             Err(_) => {
-                let survey = Survey::read(&config, (CHECKPOINT, 3)).unwrap();
-                assert!(survey.is_whole(false), "after {operations}");
-                survey.begin_anew(&config, None).unwrap();
+                let survey = LogSurvey::read(&config, (CHECKPOINT, 3)).unwrap();
+                assert!(survey.is_lossless(false), "after {operations}");
+                survey.rebuild(&config, None).unwrap();
                 SegmentedLog::open(config.clone()).unwrap()
             }
         };
+
         let kept = log.entries(CHECKPOINT + 1, LAST + 1, u64::MAX).unwrap();
         assert_eq!(
             kept,

@@ -5,8 +5,8 @@ use platform::node;
 use platform::simulated::SimulatedDisk;
 
 use super::*;
-use crate::log::Identity;
-use crate::space::Reserve;
+use crate::log::ReplicaIdentity;
+use crate::space::SpaceReserve;
 
 const FRUIT: Table = Table::new(0, "fruit");
 const COLOUR: Table = Table::new(1, "colour");
@@ -21,10 +21,10 @@ fn config_on(disk: Arc<dyn DiskIo>, raft_id: u64) -> StateConfig {
     StateConfig {
         group: "test".to_owned(),
         disk: Arc::clone(&disk),
-        identity: Identity { cluster_id: CLUSTER, raft_id },
+        identity: ReplicaIdentity { cluster_id: CLUSTER, raft_id },
         cache_bytes: 4 << 20,
         tables: TABLES,
-        reserve: Arc::new(Reserve::open(&disk, 1 << 20).unwrap()),
+        reserve: Arc::new(SpaceReserve::open(&disk, 1 << 20).unwrap()),
         voters: Vec::new(),
     }
 }
@@ -47,14 +47,15 @@ fn put(state: &StateFile, index: u64, state_hash: u128, rows: std::ops::Range<u3
     }
     let state_hash = batch.state_hash();
     drop(batch);
+
     let conf_state = ConfState { voters: vec![1, 2, 3], ..ConfState::default() };
-    let progress = Progress {
+    let progress = AppliedProgress {
         applied_index: index,
         applied_term: 2,
         state_hash,
         conf_state,
         former: vec![9],
-        ..Progress::default()
+        ..AppliedProgress::default()
     };
     put_progress(&txn, &progress).unwrap();
     txn.commit().unwrap();
@@ -116,11 +117,13 @@ fn many_rows_arrive_although_writes_go_on() {
     put(&sender, 71, expected, 100_000..100_100);
     let (head, pieces) = streamed(source);
     assert!(pieces.len() > 10);
+
     let old = filled(&to, 2, 3, 10);
     let view = old.view().unwrap();
     let received = receive(config(&to, 2), &head, &pieces).unwrap();
     assert_eq!(received.progress().applied_index, 70);
     let (state, progress) = received.install().unwrap();
+
     assert_eq!(
         (progress.applied_index, progress.applied_term, progress.state_hash),
         (70, 2, expected)
@@ -129,6 +132,7 @@ fn many_rows_arrive_although_writes_go_on() {
         progress.installed && progress.conf_state.voters == [1, 2, 3] && progress.former == [9]
     );
     assert_eq!(count(&state), 100_000);
+
     drop(old);
     assert!(
         view.contains(FRUIT, &8u32.to_be_bytes()).unwrap()
@@ -144,20 +148,24 @@ fn no_flipped_byte_and_no_early_end_is_taken() {
     let (head, pieces) = streamed(source(&filled(&from, 1, 7, 6)));
     drop(filled(&to, 2, 3, 2));
     let stream = pieces.concat();
+
     for at in 0..head.len() {
         let mut damaged = head.to_vec();
         damaged[at] ^= 0x10;
         assert!(receive(config(&to, 2), &damaged, &pieces).is_err(), "byte {at} of the head");
     }
+
     for at in 0..stream.len() {
         let mut damaged = stream.clone();
         damaged[at] ^= 0x10;
         assert!(receive(config(&to, 2), &head, &[damaged.into()]).is_err(), "byte {at}");
         assert!(receive(config(&to, 2), &head, &[Bytes::copy_from_slice(&stream[..at])]).is_err());
     }
+
     let twice = [stream.clone(), stream.clone()].concat();
     assert!(receive(config(&to, 2), &head, &[twice.into()]).is_err(), "bytes behind the end");
     assert!(to.contents(STATE_NEW).is_none(), "a broken stream leaves nothing");
+
     let bytes: Vec<Bytes> = stream.iter().map(|byte| Bytes::copy_from_slice(&[*byte])).collect();
     drop(receive(config(&to, 2), &head, &bytes).unwrap());
     assert!(to.contents(STATE_NEW).is_none());
@@ -186,7 +194,7 @@ fn a_bad_database_does_not_spread() {
     put(&state, 8, 1, 0..0);
     let mut source = source(&state);
     assert!(
-        matches!(source.next_piece(), Err(SnapshotError::Unsound)),
+        matches!(source.next_piece(), Err(SnapshotError::HashMismatch)),
         "all rows fit into one piece"
     );
 }
@@ -201,6 +209,7 @@ fn an_install_that_crashes_anywhere_leaves_the_old_or_the_new() {
         let old = filled(&to, 2, 3, 2);
         old.database().close();
         to.sync_names().unwrap();
+
         // A handle that has locked the disk dies with the machine, so nothing reaches the disk
         // after the crash.
         let handle = to.clone();
@@ -215,6 +224,7 @@ fn an_install_that_crashes_anywhere_leaves_the_old_or_the_new() {
             installed.unwrap().unwrap();
             break;
         }
+
         let (state, progress) = StateFile::open(&config(&to, 2)).unwrap();
         let is_new = progress.applied_index == 7;
         assert_eq!(
@@ -235,6 +245,7 @@ fn a_full_disk_refuses_the_rows_and_keeps_its_reserve() {
     let to = SimulatedDisk::new(64 << 20);
     let old = filled(&to, 2, 3, 10);
     let available = to.room().unwrap().available;
+
     // The space that others need is left to them, from the beginning and on the way.
     let decoded = SnapshotHead::decode(&head).unwrap();
     for free_min in [available + 1, available - (2 << 20)] {
@@ -248,6 +259,7 @@ fn a_full_disk_refuses_the_rows_and_keeps_its_reserve() {
         assert!(matches!(refused, SnapshotError::File(OpenError::Full { .. })), "{refused}");
         assert!(to.contents(STATE_NEW).is_none() && to.room().unwrap().available == available);
     }
+
     // The disk gets full all the same. The reserve is for others.
     to.set_capacity((64 << 20) - available + (1 << 20));
     assert!(receive(config(&to, 2), &head, &pieces).is_err());

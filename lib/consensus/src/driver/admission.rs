@@ -1,14 +1,14 @@
-//! The driver's part in a disk that fills up: which commands are refused, and which replica leads
-//! then.
+//! Admission control on a disk that fills up: which commands are refused, and which replica leads.
 //!
-//! ```text
-//!  leader    takes a command only if its own disk and those of a quorum have room. If a quorum without it has more
-//!            room, it hands leadership over to a voter of that quorum. Until that one leads, callers have to ask again
-//!  follower  takes the entries that are certain to fit, and acknowledges these. The rest comes again with the leader's
-//!            next heartbeat, until there is room. With its reserve used up it takes the commands that were under way,
-//!            and after that only entries that begin a term or change the membership
-//!  both      keep some of the log for terms and votes. Without these there is no leader, so no space could be freed
-//! ```
+//! * A **leader** takes a command only if its own disk and those of a quorum have room. If a quorum
+//!   without it has more room, it hands leadership over to a voter of that quorum. Until that voter
+//!   leads, callers have to retry.
+//! * A **follower** takes the entries that are certain to fit, and acknowledges these. The rest
+//!   comes again with the leader's next heartbeat, until there is room. With its reserve used up it
+//!   takes the commands that were under way, and after that only entries that begin a term or
+//!   change the membership.
+//! * **Both** keep some of the log for terms and votes. Without these there is no leader, so no
+//!   space could be freed.
 //!
 //! A leader learns of its peers' room from the head of each packet. It goes on committing with the
 //! voters that have room. A voter that was full for long gets a snapshot, like any other that was
@@ -29,7 +29,7 @@ use raft::eraftpb::{EntryType, Message, MessageType};
 use super::Driver;
 use crate::config::COMMAND_BYTES_MAX;
 use crate::log::entry_record_size;
-use crate::space::{Admission, Reserve};
+use crate::space::{Admission, SpaceReserve};
 
 /// Ticks that a leader with a full disk waits before it looks for another. It needs them to learn
 /// its peers' room.
@@ -37,29 +37,29 @@ const LEADS_TICKS_MIN: u64 = 10;
 
 /// Ticks between two attempts to hand leadership over, so that equally full replicas do not pass it
 /// around.
-const YIELD_PAUSE_TICKS: u64 = 50;
-/// A replica that lacks more entries is not asked to lead, and not counted on. As many may be under
-/// way.
-const YIELD_BEHIND_MAX: u64 = 4096;
+const TRANSFER_BACKOFF_TICKS: u64 = 50;
+/// The maximum number of entries that a replica may lack to be asked to lead, or to count for the
+/// new leader's quorum. This many commands may be under way.
+const TRANSFER_LAG_MAX: u64 = 4096;
 
 /// With fewer bytes of log than this, beyond what is kept for terms, a replica reports that it has
 /// no room. This is the longest command, so that a replica that reports room can take any command.
-const APPEND_ROOM: u64 = COMMAND_BYTES_MAX as u64;
+const APPEND_HEADROOM_BYTES: u64 = COMMAND_BYTES_MAX as u64;
 
 /// Bytes that an entry may have beside the data that is counted: a change of membership without its
 /// members.
 const SHORT_ENTRY_BYTES: usize = 256;
 
 /// What limits proposals and appends besides their number.
-pub(crate) struct Room {
-    reserve: Arc<Reserve>,
+pub(crate) struct AdmissionControl {
+    reserve: Arc<SpaceReserve>,
     free_min: u64,
     /// Bytes of log that only commands that free space may use.
-    pub(super) log_keep: u64,
+    pub(super) log_reserve_bytes: u64,
     /// Bytes of log that only terms, votes and changes of membership may use.
-    pub(super) terms_keep: u64,
+    pub(super) election_reserve_bytes: u64,
     pub(super) batch_bytes_max: usize,
-    append_room: u64,
+    append_headroom_bytes: u64,
     /// What the disk's free space allowed at the last check.
     disk: Admission,
     is_unknown: bool,
@@ -68,36 +68,36 @@ pub(crate) struct Room {
     /// What peers reported of theirs.
     peers: BTreeMap<u64, Admission>,
     /// Bytes of records that raft has accepted and that are not in the log yet.
-    taken_bytes: u64,
+    unpersisted_bytes: u64,
     /// Bytes of commands that are still taken after the reserve is used up, because they were under
     /// way before that was known. The lower half of the reserve is for their rows.
     late_bytes_left: u64,
     /// The tick before which leadership is not handed over again.
-    yields_from: u64,
+    next_transfer_tick: u64,
 }
 
-impl Room {
+impl AdmissionControl {
     pub(crate) fn new(
-        reserve: Arc<Reserve>,
+        reserve: Arc<SpaceReserve>,
         free_min: u64,
         segment_bytes: u64,
         batch_bytes_max: usize,
     ) -> Self {
-        Room {
+        AdmissionControl {
             reserve,
             free_min,
-            log_keep: segment_bytes / 4,
+            log_reserve_bytes: segment_bytes / 4,
             // Enough for thousands of elections in a segment of the usual size.
-            terms_keep: segment_bytes / 16,
+            election_reserve_bytes: segment_bytes / 16,
             batch_bytes_max,
-            append_room: APPEND_ROOM.min(segment_bytes / 16),
+            append_headroom_bytes: APPEND_HEADROOM_BYTES.min(segment_bytes / 16),
             disk: Admission::All,
             is_unknown: false,
             own: Admission::All,
             peers: BTreeMap::new(),
-            taken_bytes: 0,
+            unpersisted_bytes: 0,
             late_bytes_left: 0,
-            yields_from: 0,
+            next_transfer_tick: 0,
         }
     }
 
@@ -110,20 +110,20 @@ impl Room {
         self.own == Admission::Nothing
     }
 
-    pub(super) fn note_peer(&mut self, peer: u64, room: Admission) {
-        self.peers.insert(peer, room);
+    pub(super) fn note_peer(&mut self, peer: u64, level: Admission) {
+        self.peers.insert(peer, level);
     }
 
     /// Notes that the log holds everything that raft has accepted.
     pub(super) fn note_persisted(&mut self) {
-        self.taken_bytes = 0;
+        self.unpersisted_bytes = 0;
     }
 
     fn of_peer(&self, peer: u64) -> Admission {
         self.peers.get(&peer).copied().unwrap_or(Admission::All)
     }
 
-    fn look_at_disk(&mut self, group: &str) {
+    fn check_disk(&mut self, group: &str) {
         match self.reserve.admission(self.free_min) {
             Ok(found) => (self.disk, self.is_unknown) = (found, false),
             Err(error) if !self.is_unknown => {
@@ -137,31 +137,36 @@ impl Room {
 
 impl<R: Send + 'static> Driver<R> {
     /// Checks disk and log, once per tick, and logs what has changed.
-    pub(super) fn look_at_room(&mut self) {
+    pub(super) fn update_admission(&mut self) {
         let group = &self.shared.name;
-        self.room.look_at_disk(group);
+        self.admission.check_disk(group);
         let log = self.node.store().log();
-        let of_log = if log.is_short_of(self.room.terms_keep + self.room.append_room) {
+        let of_log = if log.is_short_of(
+            self.admission.election_reserve_bytes + self.admission.append_headroom_bytes,
+        ) {
             Admission::Nothing
-        } else if log.is_short_of(self.room.log_keep) {
+        } else if log.is_short_of(self.admission.log_reserve_bytes) {
             Admission::FreeingOnly
         } else {
             Admission::All
         };
-        let found = self.room.disk.max(of_log);
+        let found = self.admission.disk.max(of_log);
+
         if found != Admission::Nothing {
-            self.room.late_bytes_left = self.room.batch_bytes_max as u64;
+            self.admission.late_bytes_left = self.admission.batch_bytes_max as u64;
         }
         if of_log != Admission::All || found == Admission::Nothing {
             // The log may have kept entries for peers, which it can give back now.
             self.checkpoint_seen = 0;
         }
-        let before = std::mem::replace(&mut self.room.own, found);
+
+        let before = std::mem::replace(&mut self.admission.own, found);
         let membership = &self.membership;
-        self.room.peers.retain(|peer, _| membership.contains(*peer));
+        self.admission.peers.retain(|peer, _| membership.contains(*peer));
         if found == before {
             return;
         }
+
         match found {
             Admission::All => tracing::info!(group, "the disk has room again: all commands pass"),
             Admission::FreeingOnly => {
@@ -175,17 +180,20 @@ impl<R: Send + 'static> Driver<R> {
 
     /// Returns the most that a quorum of the answering replicas has room for, whichever of them
     /// leads. If too few answer, it is this replica's own room.
-    pub(super) fn quorum_room(&self) -> Admission {
-        let own = self.room.own;
-        if own == Admission::All && self.room.peers.values().all(|room| *room == Admission::All) {
+    pub(super) fn quorum_admission(&self) -> Admission {
+        let own = self.admission.own;
+        if own == Admission::All
+            && self.admission.peers.values().all(|level| *level == Admission::All)
+        {
             return Admission::All;
         }
+
         let me = self.node.raft.id;
         let levels = [Admission::All, Admission::FreeingOnly, Admission::Nothing];
         let of_quorum = levels.into_iter().find(|most| {
             self.is_quorum(|peer| match peer {
                 _ if peer == me => own <= *most,
-                _ => self.is_active(peer) && self.room.of_peer(peer) <= *most,
+                _ => self.is_active(peer) && self.admission.of_peer(peer) <= *most,
             })
         });
         of_quorum.unwrap_or(own)
@@ -199,39 +207,46 @@ impl<R: Send + 'static> Driver<R> {
     }
 
     /// Asks another voter to lead, if a quorum without this leader has more room.
-    pub(super) fn yield_if_full(&mut self) {
-        let is_settled =
-            self.now >= self.leads_since + LEADS_TICKS_MIN && self.now >= self.room.yields_from;
-        if !self.is_leader() || !is_settled || self.transferring.is_some() {
+    pub(super) fn transfer_if_full(&mut self) {
+        let is_settled = self.now >= self.leads_since + LEADS_TICKS_MIN
+            && self.now >= self.admission.next_transfer_tick;
+        if !self.is_leader() || !is_settled || self.leader_transfer.is_some() {
             return;
         }
-        let Some(to) = self.roomier_voter() else { return };
-        tracing::info!(group = %self.shared.name, to, "the disk is full: a replica with more room is asked to lead");
-        self.room.yields_from = self.now + YIELD_PAUSE_TICKS;
+        let Some(to) = self.voter_with_more_space() else { return };
+        tracing::info!(
+            group = %self.shared.name,
+            to,
+            "the disk is full: a replica with more room is asked to lead"
+        );
+        self.admission.next_transfer_tick = self.now + TRANSFER_BACKOFF_TICKS;
         self.begin_transfer(to, None);
     }
 
     /// Returns the voter furthest ahead in a quorum that could now commit, without this replica,
     /// what it refuses.
-    pub(super) fn roomier_voter(&self) -> Option<u64> {
-        let most = self.quorum_room();
-        if most >= self.room.own {
+    pub(super) fn voter_with_more_space(&self) -> Option<u64> {
+        let most = self.quorum_admission();
+        if most >= self.admission.own {
             return None;
         }
+
         let prs = self.node.raft.prs();
         let last = self.node.raft.raft_log.last_index();
         // A replica that is behind could commit nothing new until it has caught up.
         let could_commit = |peer: u64| {
             let is_near = || {
-                prs.get(peer).is_some_and(|progress| progress.matched + YIELD_BEHIND_MAX >= last)
+                prs.get(peer).is_some_and(|progress| progress.matched + TRANSFER_LAG_MAX >= last)
             };
-            self.is_active(peer) && self.room.of_peer(peer) <= most && is_near()
+            self.is_active(peer) && self.admission.of_peer(peer) <= most && is_near()
         };
+
         let me = self.node.raft.id;
         let without_me = |peer: u64| peer != me && could_commit(peer);
         if !self.is_quorum(without_me) {
             return None;
         }
+
         let voters = self.membership.conf_state.voters.iter().copied();
         let held = |id: &u64| prs.get(*id).map_or(0, |progress| progress.matched);
         voters.filter(|id| without_me(*id)).max_by_key(held)
@@ -239,20 +254,20 @@ impl<R: Send + 'static> Driver<R> {
 
     /// Returns whether an election's records are certain to fit: a term with its vote, and the
     /// entry that begins it.
-    pub(super) fn has_room_for_terms(&mut self) -> bool {
-        self.has_room_for(0)
+    pub(super) fn has_space_for_election(&mut self) -> bool {
+        self.has_space_for(0)
     }
 
     /// Returns whether an entry of this size is certain to fit, if it may use all room that is
     /// kept.
-    pub(super) fn has_room_for(&mut self, bytes: usize) -> bool {
+    pub(super) fn has_space_for(&mut self, bytes: usize) -> bool {
         let size = entry_record_size(SHORT_ENTRY_BYTES + bytes);
-        self.node.mut_store().log_mut().admit(self.room.taken_bytes + size, 0)
+        self.node.mut_store().log_mut().admit(self.admission.unpersisted_bytes + size, 0)
     }
 
     /// Gives raft a peer's message, or as much of it as the log has room for.
-    pub(super) fn receive_in_room(&mut self, mut message: Message) {
-        if !self.has_room_for_terms() {
+    pub(super) fn receive_what_fits(&mut self, mut message: Message) {
+        if !self.has_space_for_election() {
             // Take only what is answered without a record: a heartbeat of this term.
             let is_heartbeat = message.get_msg_type() == MessageType::MsgHeartbeat;
             if is_heartbeat && message.term == self.node.raft.term {
@@ -261,22 +276,24 @@ impl<R: Send + 'static> Driver<R> {
             }
             return;
         }
+
         while message.get_msg_type() == MessageType::MsgAppend && !message.entries.is_empty() {
             let count = self.count_that_fit(&message);
             if count == message.entries.len() {
                 break;
             }
-            if count == 0 && self.room.taken_bytes == 0 {
+            if count == 0 && self.admission.unpersisted_bytes == 0 {
                 message.mut_entries().clear();
                 break;
             }
+
             // The log may have room for the rest once it holds what came before.
             if count > 0 {
                 let (first, rest) = split(message, count);
                 self.step_raft(first);
                 message = rest;
             }
-            self.perform_all();
+            self.process_readies();
         }
         self.step_raft(message);
     }
@@ -291,9 +308,10 @@ impl<R: Send + 'static> Driver<R> {
         };
         let held =
             message.entries.iter().take_while(|entry| is_held(entry.index, entry.term)).count();
-        let is_used_up = self.room.is_used_up();
+
+        let is_used_up = self.admission.is_used_up();
         let log = self.node.mut_store().log_mut();
-        let mut bytes = self.room.taken_bytes;
+        let mut bytes = self.admission.unpersisted_bytes;
         let mut count = held;
         for entry in message.entries.iter().skip(held) {
             let size = entry_record_size(entry.data.len() + entry.context.len());
@@ -303,21 +321,24 @@ impl<R: Send + 'static> Driver<R> {
                 entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty();
             // An election after it must find room too.
             let keep = if is_command {
-                self.room.terms_keep
+                self.admission.election_reserve_bytes
             } else {
                 entry_record_size(SHORT_ENTRY_BYTES)
             };
+
             let is_late = is_command && is_used_up;
-            if (is_late && size > self.room.late_bytes_left) || !log.admit(bytes + size, keep) {
+            if (is_late && size > self.admission.late_bytes_left) || !log.admit(bytes + size, keep)
+            {
                 break;
             }
             if is_late {
-                self.room.late_bytes_left -= size;
+                self.admission.late_bytes_left -= size;
             }
             bytes += size;
             count += 1;
         }
-        self.room.taken_bytes = bytes;
+
+        self.admission.unpersisted_bytes = bytes;
         count
     }
 }

@@ -16,14 +16,14 @@ use crate::error::OpenError;
 use crate::replica::io_error;
 
 /// The note's name.
-pub(crate) const UNSOUND: &str = "unsound";
+pub(crate) const QUARANTINE_FILE: &str = "unsound";
 
 /// The maximum number of bytes of the reason that are read.
-const WHY_BYTES_MAX: usize = 1024;
+const REASON_BYTES_MAX: usize = 1024;
 
 /// Records durably that the replica is wrong.
 pub(crate) fn mark(disk: &dyn DiskIo, why: &str) -> io::Result<()> {
-    let file = disk.open(UNSOUND, OpenMode::Either)?;
+    let file = disk.open(QUARANTINE_FILE, OpenMode::Either)?;
     file.write_at(0, &[why.as_bytes(), b"\n"])?;
     file.sync_all()?;
     disk.sync_names()
@@ -32,13 +32,18 @@ pub(crate) fn mark(disk: &dyn DiskIo, why: &str) -> io::Result<()> {
 /// Refuses a directory with the note.
 pub(crate) fn refuse(disk: &dyn DiskIo, raft_id: u64) -> Result<(), OpenError> {
     let names = disk.list().map_err(io_error("list", disk, ""))?;
-    if !names.iter().any(|name| name == UNSOUND) {
+    if !names.iter().any(|name| name == QUARANTINE_FILE) {
         return Ok(());
     }
     // The note counts even without its text, because a crash may have come before that was written.
-    let file = disk.open(UNSOUND, OpenMode::Existing).map_err(io_error("open", disk, UNSOUND))?;
-    let text = file.read_at(0, WHY_BYTES_MAX).map_err(io_error("read", disk, UNSOUND))?;
+    let file = disk.open(QUARANTINE_FILE, OpenMode::Existing).map_err(io_error(
+        "open",
+        disk,
+        QUARANTINE_FILE,
+    ))?;
+    let text =
+        file.read_at(0, REASON_BYTES_MAX).map_err(io_error("read", disk, QUARANTINE_FILE))?;
     let text = String::from_utf8_lossy(&text);
     let why = text.lines().next().unwrap_or_default().to_owned();
-    Err(OpenError::Unsound { dir: PathBuf::from(disk.name()), raft_id, why })
+    Err(OpenError::Quarantined { dir: PathBuf::from(disk.name()), raft_id, why })
 }

@@ -1,4 +1,4 @@
-//! A replica's place in its group: who it is, who the first voters are, how it reaches them.
+//! A replica's settings: who it is, who the first voters of its group are, how it reaches them.
 //!
 //! Services get it from the configuration and pass it on.
 
@@ -10,7 +10,7 @@ use crate::config::GroupConfig;
 use crate::marker::Marker;
 use crate::peer::PeerTransport;
 
-/// A replica's place in its group. The default is a sole voter that no other replica can reach.
+/// A replica's settings. The default is a sole voter that no other replica can reach.
 #[derive(Clone, Default)]
 pub struct Place {
     /// This replica. `None` for a sole voter.
@@ -19,9 +19,9 @@ pub struct Place {
     pub voters: Vec<Member>,
     /// A fresh directory waits to be added to an existing group.
     pub join: bool,
-    /// The way to peers.
+    /// The network to its peers.
     pub transport: Option<Arc<dyn PeerTransport>>,
-    /// Where it is noted that the replica has lived. `None` for a cluster of one process.
+    /// Where a marker file records that the replica has run. `None` for a cluster of one process.
     pub marker: Option<Marker>,
     /// As [`GroupConfig::log_keep_entries`], if not the default.
     pub log_keep_entries: Option<u64>,
@@ -30,7 +30,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// Puts the place into a group's configuration.
+    /// Copies these settings into a group's configuration.
     pub fn configure(&self, config: &mut GroupConfig) {
         if let Some(member) = &self.member {
             config.raft_id = member.raft_id;

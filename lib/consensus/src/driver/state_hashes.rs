@@ -6,14 +6,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::packet::Mark;
+use crate::packet::StateHashMark;
 
 /// The maximum number of indices for which hashes are kept.
 const INDICES_MAX: usize = 4;
 
 /// The hashes of the last few marked indices.
 #[derive(Default)]
-pub(super) struct Marks {
+pub(super) struct StateHashes {
     /// By index and replica, this one included.
     hashes: BTreeMap<u64, BTreeMap<u64, (u64, u64)>>,
     /// Index and peer of each difference that was found, so that it is reported once.
@@ -24,15 +24,15 @@ pub(super) struct Marks {
 
 /// What a comparison found.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Differences {
+pub(super) struct HashMismatches {
     /// Index and peer of each new difference from this replica.
     pub(super) peers: Vec<(u64, u64)>,
     /// The first index at which most voters agree with one another and not with this replica.
     pub(super) outvoted_at: Option<u64>,
 }
 
-impl Marks {
-    /// Has the next packets carry hashes, until [`Self::note_sent`].
+impl StateHashes {
+    /// Makes the next packets carry hashes, until [`Self::note_sent`].
     pub(super) fn make_due(&mut self) {
         self.is_due = true;
     }
@@ -42,23 +42,23 @@ impl Marks {
     }
 
     /// What the next packet carries: all hashes of the newest index that this replica has reached.
-    pub(super) fn to_send(&self, me: u64) -> Vec<Mark> {
+    pub(super) fn to_send(&self, me: u64) -> Vec<StateHashMark> {
         let newest = self.hashes.iter().rev().find(|(_, hashes)| hashes.contains_key(&me));
         let Some((index, hashes)) = newest.filter(|_| self.is_due) else { return Vec::new() };
         hashes
             .iter()
-            .map(|(raft_id, hash)| Mark { raft_id: *raft_id, index: *index, hash: *hash })
+            .map(|(raft_id, hash)| StateHashMark { raft_id: *raft_id, index: *index, hash: *hash })
             .collect()
     }
 
     /// Takes in a hash that a peer sent.
-    pub(super) fn note(&mut self, mark: Mark) {
+    pub(super) fn note(&mut self, mark: StateHashMark) {
         self.hashes.entry(mark.index).or_default().insert(mark.raft_id, mark.hash);
         self.drop_oldest();
     }
 
     /// Takes in this replica's own hashes, but none older than what is kept.
-    pub(super) fn note_own(&mut self, me: u64, marks: Vec<Mark>) {
+    pub(super) fn note_own(&mut self, me: u64, marks: Vec<StateHashMark>) {
         for mark in marks {
             let oldest = self.hashes.keys().next().copied();
             let is_kept = self.hashes.len() < INDICES_MAX
@@ -76,16 +76,17 @@ impl Marks {
         }
     }
 
-    /// Forgets all hashes. The rows are others now.
+    /// Forgets all hashes, because a snapshot has replaced the rows.
     pub(super) fn clear(&mut self) {
         self.hashes.clear();
     }
 
     /// Compares this replica's hashes with those of its peers.
-    pub(super) fn compare(&mut self, me: u64, voters: &[u64]) -> Differences {
-        let mut found = Differences::default();
+    pub(super) fn compare(&mut self, me: u64, voters: &[u64]) -> HashMismatches {
+        let mut found = HashMismatches::default();
         let Some(oldest) = self.hashes.keys().next().copied() else { return found };
         self.reported.retain(|(index, _)| *index >= oldest);
+
         for (index, hashes) in &self.hashes {
             let Some(own) = hashes.get(&me) else { continue };
             let mut others = BTreeMap::<_, usize>::new();
@@ -107,31 +108,32 @@ impl Marks {
 mod tests {
     use super::*;
 
-    fn mark(raft_id: u64, index: u64, hash: u64) -> Mark {
-        Mark { raft_id, index, hash: (0, hash) }
+    fn mark(raft_id: u64, index: u64, hash: u64) -> StateHashMark {
+        StateHashMark { raft_id, index, hash: (0, hash) }
     }
 
     #[test]
     fn a_difference_is_reported_once_and_a_majority_outvotes() {
-        let mut marks = Marks::default();
+        let mut marks = StateHashes::default();
         marks.note_own(1, vec![mark(1, 10, 7)]);
         marks.note(mark(2, 10, 8));
         let voters = [1, 2, 3];
         assert_eq!(
             marks.compare(1, &voters),
-            Differences { peers: vec![(10, 2)], outvoted_at: None }
+            HashMismatches { peers: vec![(10, 2)], outvoted_at: None }
         );
-        assert_eq!(marks.compare(1, &voters), Differences::default());
+        assert_eq!(marks.compare(1, &voters), HashMismatches::default());
+
         marks.note(mark(3, 10, 8));
         assert_eq!(
             marks.compare(1, &voters),
-            Differences { peers: vec![(10, 3)], outvoted_at: Some(10) }
+            HashMismatches { peers: vec![(10, 3)], outvoted_at: Some(10) }
         );
     }
 
     #[test]
     fn only_the_last_indices_are_kept_and_hashes_leave_when_due() {
-        let mut marks = Marks::default();
+        let mut marks = StateHashes::default();
         marks.note_own(1, (1..=6).map(|index| mark(1, index, index)).collect());
         assert!(marks.to_send(1).is_empty());
         marks.make_due();

@@ -1,4 +1,4 @@
-//! A leader that gets no answers: it asks the follower that is furthest ahead to lead, at once.
+//! A leader that is cut off from its quorum asks the follower that is furthest ahead to lead.
 //!
 //! Without this the group would wait one to two election timeouts for raft's check of the quorum.
 //! Then the followers, which still get the leader's heartbeats, would wait one to two more. Raft
@@ -11,41 +11,52 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Driver;
 
-/// Ticks without packets from a quorum after which a leader counts as deaf. Peers answer every
-/// heartbeat, which is every tick. This is most of an election timeout, so that a short stall of
-/// the others does not move the leader.
-const DEAF_TICKS: u64 = 8;
+/// Ticks without packets from a quorum after which a leader counts as partitioned. Peers answer
+/// every heartbeat, which is every tick. This is most of an election timeout, so that a short stall
+/// of the others does not move the leader.
+const QUORUM_TIMEOUT_TICKS: u64 = 8;
 
 impl<R: Send + 'static> Driver<R> {
     /// Asks another voter to lead if no quorum answers, once per term.
-    pub(super) fn yield_if_deaf(&mut self) {
+    pub(super) fn transfer_if_partitioned(&mut self) {
         let (me, term) = (self.node.raft.id, self.node.raft.term);
-        if !self.is_leader() || self.yielded_in == term || self.now < self.leads_since + DEAF_TICKS
+        if !self.is_leader()
+            || self.partitioned_term == term
+            || self.now < self.leads_since + QUORUM_TIMEOUT_TICKS
         {
             return;
         }
-        let is_heard = |peer: &u64| {
-            self.routes.is_heard_since(*peer, (self.now + 1).saturating_sub(DEAF_TICKS))
+
+        let is_reachable = |peer: &u64| {
+            self.routes
+                .has_contact_since(*peer, (self.now + 1).saturating_sub(QUORUM_TIMEOUT_TICKS))
         };
         let prs = self.node.raft.prs();
-        let heard = prs
+        let reachable = prs
             .iter()
             .map(|(peer, _)| *peer)
-            .filter(|peer| *peer == me || is_heard(peer))
+            .filter(|peer| *peer == me || is_reachable(peer))
             .collect();
-        if prs.has_quorum(&heard) {
+        if prs.has_quorum(&reachable) {
             return;
         }
+
         // The voter that is furthest ahead holds everything that was acknowledged.
         let voters = &self.membership.conf_state.voters;
         let others = prs.iter().filter(|(peer, _)| **peer != me && voters.contains(peer));
         let Some((to, _)) = others.max_by_key(|(peer, progress)| (progress.matched, **peer)) else {
             return;
         };
+
         let mut message = Message { from: me, to: *to, term, ..Message::default() };
         message.set_msg_type(MessageType::MsgTimeoutNow);
-        tracing::info!(group = %self.shared.name, term, to, "no quorum answers: another replica is asked to lead");
-        self.yielded_in = term;
+        tracing::info!(
+            group = %self.shared.name,
+            term,
+            to,
+            "no quorum answers: another replica is asked to lead"
+        );
+        self.partitioned_term = term;
         self.send(vec![message]);
     }
 }

@@ -1,4 +1,4 @@
-//! The sending side: one lane per member and group.
+//! The sending side: one queue per member and group.
 //!
 //! Not here: the receiving side (`router`).
 
@@ -26,35 +26,35 @@ use wire::host::HostPort;
 use wire::limits::CHUNK_RUN_BYTES_MAX;
 use wire::status::{Failure, Status};
 
-use crate::batch::{BATCH_BYTES_MAX, Body};
+use crate::batch::{BATCH_BYTES_MAX, BatchBody};
 use crate::metrics;
 
-/// The maximum number of batches in a lane's queue: a hundred seconds of heartbeats.
+/// The maximum number of batches in a queue: a hundred seconds of heartbeats.
 const QUEUE_BATCHES_MAX: usize = 1024;
-/// The maximum bytes in a lane's queue. Batches beyond it are dropped, and raft sends them again.
+/// The maximum bytes in a queue. Batches beyond it are dropped, and raft sends them again.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// The maximum number of lanes in one process. Five members of two groups need eight.
-const LANES_MAX: usize = 64;
+/// The maximum number of queues in one process. Five members of two groups need eight.
+const QUEUES_MAX: usize = 64;
 /// The time to deliver a body: at most the shortest election timeout, because a
 /// stuck connection stops heartbeats.
-const DELIVERY_DEADLINE: Duration = Duration::from_secs(1);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after the first failure. It doubles with each further one.
-const PAUSE_FIRST: Duration = Duration::from_millis(20);
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// The longest pause. A member that comes back must hear from its leader before it calls an
 /// election.
-const PAUSE_LONGEST: Duration = Duration::from_millis(300);
+const BACKOFF_MAX: Duration = Duration::from_millis(300);
 /// The time that a member has to install a snapshot after its last byte.
-const INSTALL_DEADLINE: Duration = Duration::from_secs(300);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Sends to the members of this process's groups, over HTTP.
 pub struct HttpPeers {
     transport: Arc<Transport>,
     /// Needed because `send` is called by threads outside of the runtime.
     runtime: Handle,
-    lanes: Mutex<BTreeMap<(String, u64), Lane>>,
+    queues: Mutex<BTreeMap<(String, u64), PeerQueue>>,
 }
 
-struct Lane {
+struct PeerQueue {
     address: HostPort,
     incarnation: Uuid,
     batches: mpsc::Sender<Bytes>,
@@ -62,28 +62,29 @@ struct Lane {
 }
 
 impl HttpPeers {
-    /// Creates lanes over a transport of their own, so that other calls never take
-    /// their places. Needs a runtime.
+    /// Creates the sender. It needs a runtime, and a transport of its own, so that other calls
+    /// never use up its connections.
     pub fn new(transport: Arc<Transport>) -> Arc<Self> {
-        Arc::new(Self { transport, runtime: Handle::current(), lanes: Mutex::default() })
+        Arc::new(Self { transport, runtime: Handle::current(), queues: Mutex::default() })
     }
 
-    fn open_lane(&self, group: &str, to: &Member) -> Lane {
+    fn open_queue(&self, group: &str, to: &Member) -> PeerQueue {
         let (sender, batches) = mpsc::channel(QUEUE_BATCHES_MAX);
         let queued_bytes = Arc::new(AtomicUsize::new(0));
-        let delivery = Delivery {
+        let delivery = PeerSender {
             transport: self.transport.clone(),
             group: group.to_owned(),
             path: path_of(PEER_MESSAGES_PATH, group),
             to: to.clone(),
             batches,
             queued_bytes: queued_bytes.clone(),
-            is_away: false,
-            pause: PAUSE_FIRST,
+            is_unreachable: false,
+            backoff: BACKOFF_MIN,
         };
+
         let _inside = self.runtime.enter();
         task::spawn(delivery.run());
-        Lane {
+        PeerQueue {
             address: to.address.clone(),
             incarnation: to.incarnation,
             batches: sender,
@@ -103,25 +104,27 @@ impl PeerTransport for HttpPeers {
             );
             return metrics::batches_dropped(group, "long", 1);
         }
-        let mut lanes = self.lanes.lock();
-        let place = (group.to_owned(), to.raft_id);
-        let is_current = |lane: &Lane| {
-            lane.address == to.address
-                && lane.incarnation == to.incarnation
-                && !lane.batches.is_closed()
+
+        let mut queues = self.queues.lock();
+        let key = (group.to_owned(), to.raft_id);
+        let is_current = |queue: &PeerQueue| {
+            queue.address == to.address
+                && queue.incarnation == to.incarnation
+                && !queue.batches.is_closed()
         };
-        if !lanes.get(&place).is_some_and(is_current) {
-            if lanes.len() >= LANES_MAX {
-                lanes.clear();
+        if !queues.get(&key).is_some_and(is_current) {
+            if queues.len() >= QUEUES_MAX {
+                queues.clear();
             }
-            lanes.insert(place.clone(), self.open_lane(group, to));
+            queues.insert(key.clone(), self.open_queue(group, to));
         }
-        let lane = &lanes[&place];
+
+        let queue = &queues[&key];
         let length = batch.len();
-        let queued = lane.queued_bytes.fetch_add(length, Ordering::Relaxed);
-        let is_taken = queued + length <= QUEUE_BYTES_MAX && lane.batches.try_send(batch).is_ok();
-        if !is_taken {
-            lane.queued_bytes.fetch_sub(length, Ordering::Relaxed);
+        let queued = queue.queued_bytes.fetch_add(length, Ordering::Relaxed);
+        let is_queued = queued + length <= QUEUE_BYTES_MAX && queue.batches.try_send(batch).is_ok();
+        if !is_queued {
+            queue.queued_bytes.fetch_sub(length, Ordering::Relaxed);
             metrics::batches_dropped(group, "full", 1);
         }
     }
@@ -138,8 +141,9 @@ impl PeerTransport for HttpPeers {
             peer: &to.address,
             method: &Method::POST,
             path: &path,
-            receipt_deadline: INSTALL_DEADLINE,
+            receipt_deadline: INSTALL_TIMEOUT,
         };
+
         self.transport.upload::<()>(target, head, runs_of(body)).await?;
         metrics::snapshot_sent(group);
         Ok(())
@@ -168,51 +172,53 @@ fn path_of(pattern: &str, group: &str) -> String {
     pattern.replace("{group}", group)
 }
 
-/// A lane's task.
-struct Delivery {
+/// The task that delivers the batches of one queue.
+struct PeerSender {
     transport: Arc<Transport>,
     group: String,
     path: String,
     to: Member,
     batches: mpsc::Receiver<Bytes>,
     queued_bytes: Arc<AtomicUsize>,
-    is_away: bool,
-    pause: Duration,
+    is_unreachable: bool,
+    backoff: Duration,
 }
 
-impl Delivery {
+impl PeerSender {
     async fn run(mut self) {
         let mut next = None;
         loop {
             let first = match next.take() {
                 Some(batch) => batch,
                 None => match self.batches.recv().await {
-                    Some(batch) => self.taken(batch),
+                    Some(batch) => self.dequeued(batch),
                     None => return,
                 },
             };
-            let mut body = Body::default();
+
+            let mut body = BatchBody::default();
             body.add(&first);
             while let Ok(batch) = self.batches.try_recv() {
-                let batch = self.taken(batch);
-                if !body.has_room(batch.len()) {
+                let batch = self.dequeued(batch);
+                if !body.fits(batch.len()) {
                     next = Some(batch);
                     break;
                 }
                 body.add(&batch);
             }
+
             let count = body.batches();
             match self.deliver(body.into_bytes()).await {
                 Ok(()) => self.note_delivered(count),
                 Err(failure) => {
                     let dropped = count + usize::from(next.take().is_some());
-                    self.note_away(&failure, dropped).await;
+                    self.note_unreachable(&failure, dropped).await;
                 }
             }
         }
     }
 
-    fn taken(&self, batch: Bytes) -> Bytes {
+    fn dequeued(&self, batch: Bytes) -> Bytes {
         self.queued_bytes.fetch_sub(batch.len(), Ordering::Relaxed);
         batch
     }
@@ -220,29 +226,38 @@ impl Delivery {
     async fn deliver(&self, body: Bytes) -> Result<(), Failure> {
         let sent = self.transport.exchange(&self.to.address, &self.path, body);
         let late = |_| Failure::new(Status::Unknown, "no answer in time");
-        timeout(DELIVERY_DEADLINE, sent).await.map_err(late)?
+        timeout(DELIVERY_TIMEOUT, sent).await.map_err(late)?
     }
 
     fn note_delivered(&mut self, count: usize) {
         metrics::batches_sent(&self.group, count);
-        self.pause = PAUSE_FIRST;
-        if std::mem::take(&mut self.is_away) {
-            tracing::info!(group = self.group, member = %self.to.address, "a member takes messages again");
+        self.backoff = BACKOFF_MIN;
+        if std::mem::take(&mut self.is_unreachable) {
+            tracing::info!(
+                group = self.group,
+                member = %self.to.address,
+                "a member takes messages again"
+            );
         }
     }
 
     /// Drops what is queued, because it is stale by the time the member is back. Raft
     /// sends again what still matters.
-    async fn note_away(&mut self, failure: &Failure, mut dropped: usize) {
-        if !std::mem::replace(&mut self.is_away, true) {
-            tracing::warn!(group = self.group, member = %self.to.address, %failure, "a member takes no messages");
+    async fn note_unreachable(&mut self, failure: &Failure, mut dropped: usize) {
+        if !std::mem::replace(&mut self.is_unreachable, true) {
+            tracing::warn!(
+                group = self.group,
+                member = %self.to.address,
+                %failure,
+                "a member takes no messages"
+            );
         }
         while let Ok(batch) = self.batches.try_recv() {
-            self.taken(batch);
+            self.dequeued(batch);
             dropped += 1;
         }
         metrics::batches_dropped(&self.group, "away", dropped);
-        sleep(self.pause).await;
-        self.pause = (self.pause * 2).min(PAUSE_LONGEST);
+        sleep(self.backoff).await;
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
     }
 }

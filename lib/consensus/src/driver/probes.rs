@@ -1,0 +1,63 @@
+//! The driver's part in fencing: sends probes, their responses, and announcements.
+//!
+//! Each of these is a packet without messages. A process that has just started announces itself to
+//! all members, even if it has a leader, because followers send nothing to one another. So all have
+//! verified it before its first vote or acknowledgement, which would not count while they probe.
+//!
+//! Not here: which process is trusted (see `fencing`).
+
+use wire::group::Member;
+
+use super::Driver;
+use crate::fencing::Probe;
+use crate::packet::encode;
+
+/// Ticks after its start during which a replica announces itself. This is longer than other
+/// replicas need to verify it.
+const ANNOUNCE_TICKS: u64 = 20;
+/// Ticks between two announcements.
+const ANNOUNCE_INTERVAL_TICKS: u64 = 2;
+
+impl<R: Send + 'static> Driver<R> {
+    /// Repeats the probes that were not answered, and announces this process if it is new.
+    pub(super) fn tick_probes(&mut self) {
+        let probes = self.shared.fencing.lock().tick();
+        for probe in probes {
+            self.send_probe(probe);
+        }
+
+        if self.now <= ANNOUNCE_TICKS && self.now.is_multiple_of(ANNOUNCE_INTERVAL_TICKS) {
+            let me = self.node.raft.id;
+            for (raft_id, member) in &self.membership.members {
+                if *raft_id != me {
+                    self.send_empty(
+                        self.routes.to(*raft_id, &self.membership).unwrap_or(member),
+                        0,
+                        0,
+                    );
+                }
+            }
+        }
+    }
+
+    pub(super) fn send_probe(&self, probe: Probe) {
+        let Probe { raft_id, address, number } = probe;
+        let known = self.routes.to(raft_id, &self.membership);
+        if let Some(member) = known {
+            self.send_empty(&Member { address, ..member.clone() }, number, 0);
+        }
+    }
+
+    pub(super) fn send_empty(&self, member: &Member, question: u64, answer: u64) {
+        let Some(transport) = &self.config.transport else { return };
+        let head = crate::packet::PacketHead {
+            question,
+            answer,
+            marks: Vec::new(),
+            ..self.head_to(member)
+        };
+        for packet in encode(&head, &[]) {
+            transport.send(&self.shared.name, member, packet);
+        }
+    }
+}

@@ -99,8 +99,7 @@ def free_port():
         return probe.getsockname()[1]
 
 
-# --- Where the bytes
-# go ------------------------------------------------------------------------------------------------
+# --- Where the bytes go ---------------------------------------------------------------------------
 
 
 class Volume:
@@ -112,6 +111,7 @@ class Volume:
         self.path.mkdir()
         self.mounted = False
         atexit.register(self.remove)
+
         free = shutil.disk_usage(self.base).free
         if free < VOLUME_BYTES + GIB:
             say(f"warning: only {free / GIB:.0f} GiB are free; the 256 MiB cells may fill the disk")
@@ -121,7 +121,8 @@ class Volume:
         except (OSError, subprocess.CalledProcessError) as error:
             detail = getattr(error, "stderr", None) or error
             say(
-                f"warning: no loop-mounted volume ({str(detail).strip()}); a plain directory is used instead"
+                f"warning: no loop-mounted volume ({str(detail).strip()}); "
+                "a plain directory is used instead"
             )
             self.kind = "plain directory"
 
@@ -161,8 +162,7 @@ class Volume:
             say(f"warning: {self.path} is still mounted")
 
 
-# --- The
-# servers -------------------------------------------------------------------------------------------------------
+# --- The servers ----------------------------------------------------------------------------------
 
 
 class Server:
@@ -326,6 +326,7 @@ def start_seaweedfs(volume, binary):
     configuration.write_text(
         json.dumps({"identities": [{"name": "bench", "actions": ["Admin"], **keys}]})
     )
+
     command = [
         str(binary),
         "server",
@@ -405,15 +406,16 @@ def find_nginx():
                 break
         if found is None:
             say(done.stderr[-1000:])
+
     if found is None:
         sys.exit(
-            "compare.py: nginx is not installed and could not be; install it, or use --servers ferrozone"
+            "compare.py: nginx is not installed and could not be; install it, "
+            "or use --servers ferrozone"
         )
     return pathlib.Path(found)
 
 
-# --- What bounds every server
-# here -------------------------------------------------------------------------------------
+# --- What bounds every server here ----------------------------------------------------------------
 
 
 def digest_rate(name):
@@ -443,8 +445,7 @@ def disk_rate(volume):
     return BASELINE_BYTES / MIB / took
 
 
-# ---
-# Cells -------------------------------------------------------------------------------------------------------------
+# --- Cells ----------------------------------------------------------------------------------------
 
 
 def measure(arguments, server, operation, size, connections):
@@ -453,6 +454,7 @@ def measure(arguments, server, operation, size, connections):
     """
     requests = max(CELL_BYTES_MAX // max(size, 1), connections)
     objects = max(1, min(SPACE_BYTES // max(size, 1), 10_000))
+
     command = [str(arguments.bench_binary), "bench", operation, "--json", "--sizes", f"{size}B"]
     command += [
         "--connections",
@@ -468,12 +470,14 @@ def measure(arguments, server, operation, size, connections):
         command += ["--requests", str(requests)]
     if server.name == "nginx":
         command += ["--webdav"]
+
     environment = {
         **os.environ,
         "AWS_ACCESS_KEY_ID": ACCESS_KEY,
         "AWS_SECRET_ACCESS_KEY": SECRET_KEY,
     }
     done = subprocess.run(command, env=environment, capture_output=True, text=True)
+
     try:
         row = json.loads(done.stdout)["cells"][0]
     except (ValueError, LookupError):
@@ -501,7 +505,8 @@ def run_cells(arguments, volume, starters):
                     turn += 1
                     for name in names:
                         say(
-                            f"round {round_number + 1}: {operation} {show_size(size)} x{connections} on {name}"
+                            f"round {round_number + 1}: "
+                            f"{operation} {show_size(size)} x{connections} on {name}"
                         )
                         try:
                             server = starters[name]()
@@ -511,6 +516,7 @@ def run_cells(arguments, volume, starters):
                                 server.stop()
                         except RuntimeError as error:
                             row = {"error": str(error)}
+
                         shutil.rmtree(volume.path / name, ignore_errors=True)
                         volume.settle()
                         if "error" in row:
@@ -518,6 +524,7 @@ def run_cells(arguments, volume, starters):
                         results.setdefault((operation, size, connections), {}).setdefault(
                             name, []
                         ).append(row)
+
     return {
         cell: {name: middle(rows) for name, rows in by_name.items()}
         for cell, by_name in results.items()
@@ -532,8 +539,7 @@ def middle(rows):
     return sorted(rows, key=lambda row: row["operations_per_s"])[(len(rows) - 1) // 2]
 
 
-# --- The
-# report --------------------------------------------------------------------------------------------------------
+# --- The report -----------------------------------------------------------------------------------
 
 
 def machine_facts(volume):
@@ -546,7 +552,8 @@ def machine_facts(volume):
     with open("/proc/meminfo") as file:
         memory = int(file.readline().split()[1]) / MIB
     return [
-        f"{os.cpu_count()} cores of {model}, {memory:.0f} GiB of memory, Linux {platform.release()}",
+        f"{os.cpu_count()} cores of {model}, {memory:.0f} GiB of memory, "
+        f"Linux {platform.release()}",
         f"volume: {volume.kind}, load generator and server on the same cores, loopback",
     ]
 
@@ -606,6 +613,7 @@ def cell_table(results, names):
         "| " + " | ".join(head) + " |",
         "| --- | ---: | ---: | --- |" + " ---: |" * (len(head) - 4),
     ]
+
     for (operation, size, connections), by_name in results.items():
         cell = [operation.upper(), show_size(size), str(connections)]
         for name in names:
@@ -636,10 +644,12 @@ def plot(results, names):
             for name in names
             if name in by_name
         }
+
         title = (
             f"{operation.upper()} {show_size(size)}, {connections} client{'s' * (connections > 1)}"
         )
         parts.append(f'<text class="title" x="{x}" y="{y - 8}">{title}</text>')
+
         for name, rate in rates.items():
             length = max(1, round(LENGTH * rate / (max(rates.values()) or 1)))
             shown = (
@@ -649,18 +659,22 @@ def plot(results, names):
             parts.append(f'<text x="{x}" y="{y + BAR - 5}">{label}</text>')
             kind = "ours" if name == "ferrozone" else "other"
             parts.append(
-                f'<rect class="{kind}" x="{x + LABEL}" y="{y + 2}" width="{length}" height="{BAR - 4}" rx="2"/>'
+                f'<rect class="{kind}" x="{x + LABEL}" y="{y + 2}" width="{length}" '
+                f'height="{BAR - 4}" rx="2"/>'
             )
             parts.append(f'<text x="{x + LABEL + length + 6}" y="{y + BAR - 5}">{shown}</text>')
             y += BAR
         heights[column] = y
+
     width, height = 2 * (LABEL + LENGTH + 90) + 10, max(heights) + 12
     style = (
-        "text{font:12px system-ui,sans-serif;fill:#333}.title{font-weight:600}.ours{fill:#2f6f4f}.other{fill:#b5b5ae}"
+        "text{font:12px system-ui,sans-serif;fill:#333}.title{font-weight:600}.ours{fill:#2f6f4f}"
+        ".other{fill:#b5b5ae}"
         "@media(prefers-color-scheme:dark){text{fill:#ddd}.ours{fill:#5fb58a}.other{fill:#66665f}}"
     )
     return (
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" role="img" aria-label="Rates by server">'
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" role="img" '
+        'aria-label="Rates by server">'
         f"<style>{style}</style>{''.join(parts)}</svg>\n"
     )
 
@@ -697,14 +711,19 @@ def aims(results, baselines, payload):
         ),
         ("4 KiB PUT, 64 connections", figure("put", 4096, 64, "ferrozone", rate), "/s", 3000, True),
     ]
+
     for connections in sorted({key[2] for key in results if key[1] == big}):
         ours = figure("get", big, connections, "ferrozone", flow)
         theirs = figure("get", big, connections, "nginx", flow)
         rows.append((f"256 MiB GET to nginx, x{connections}", share(ours, theirs), "", 0.6, True))
     for connections in sorted({key[2] for key in results if key[1] == big}):
         ours = figure("put", big, connections, "ferrozone", flow)
-        title = f"256 MiB PUT to the lower of hashing ({hashing:,.0f} MiB/s) and disk ({disk:,.0f} MiB/s), x{connections}"
+        title = (
+            f"256 MiB PUT to the lower of hashing ({hashing:,.0f} MiB/s) and disk ({disk:,.0f} "
+            f"MiB/s), x{connections}"
+        )
         rows.append((title, share(ours, bound), "", 0.8, True))
+
     lines = ["| aim | wanted | measured | |", "| --- | ---: | ---: | --- |"]
     for title, value, unit, wanted, at_least in rows:
         if value is None:
@@ -720,29 +739,35 @@ def aims(results, baselines, payload):
 
 def report(arguments, volume_facts, versions, baselines, results, names):
     lines = [
-        f"Measured {datetime.date.today().isoformat()} by `dev/bench/compare.py`, commit {commit()}.",
+        f"Measured {datetime.date.today().isoformat()} by `dev/bench/compare.py`, "
+        f"commit {commit()}.",
         "",
     ]
     lines += [f"- {fact}" for fact in volume_facts]
     lines += [f"- {name}: {versions[name]}; durability: {DURABILITY[name]}" for name in names]
     lines.append(
         f"- S3 requests are signed, payloads {arguments.payload}; nginx gets plain HTTP. "
-        f"{arguments.duration} a cell, {arguments.rounds} round(s); at least one object per connection. "
+        f"{arguments.duration} a cell, {arguments.rounds} round(s); "
+        "at least one object per connection. "
         "Objects read were just written and come from the page cache."
     )
     lines.append(
-        f"- In this run: MD5 {baselines['md5']:,.0f} MiB/s and SHA-256 {baselines['sha256']:,.0f} MiB/s on one core; "
+        f"- In this run: MD5 {baselines['md5']:,.0f} MiB/s and SHA-256 {baselines['sha256']:,.0f} "
+        "MiB/s on one core; "
         f"sequential write with fdatasync {baselines['disk_before']:,.0f} MiB/s before and "
         f"{baselines['disk_after']:,.0f} MiB/s after the cells"
     )
     lines.append(
-        "- CPU is user and system time of the server's processes; write-back by kernel threads is in neither column, "
+        "- CPU is user and system time of the server's processes; "
+        "write-back by kernel threads is in neither column, "
         "which favours the server that never syncs"
     )
+
     lines += ["", *cell_table(results, names)]
     table = aims(results, baselines, arguments.payload) if "ferrozone" in names else []
     if table:
         lines += ["", *table]
+
     peaks = {
         name: max(
             (row[name].get("resident_mib", 0) for row in results.values() if name in row), default=0
@@ -755,6 +780,7 @@ def report(arguments, volume_facts, versions, baselines, results, names):
         + ", ".join(f"{name} {peak:,.0f} MiB" for name, peak in peaks.items())
         + ".",
     ]
+
     errors = [
         f"- {operation} {show_size(size)} x{connections} on {name}: {row['error'].splitlines()[-1]}"
         for (operation, size, connections), by_name in results.items()
@@ -805,6 +831,7 @@ def main():
     )
     parser.add_argument("--json", type=pathlib.Path, help="write the raw rows here too")
     arguments = parser.parse_args()
+
     try:
         arguments.sizes = [parse_size(text) for text in arguments.sizes.split(",")]
         arguments.connections = [int(text) for text in arguments.connections.split(",")]
@@ -817,6 +844,7 @@ def main():
         parser.error("--connections and --rounds must be at least 1")
     if max(arguments.sizes) * max(arguments.connections) > CELL_BYTES_MAX:
         parser.error("size times connections is more than the volume holds")
+
     arguments.bench_binary = arguments.bench_binary or arguments.binary
     for binary in {arguments.bench_binary} | (
         {arguments.binary} if "ferrozone" in names else set()
@@ -859,6 +887,7 @@ def main():
         write_between_marks(arguments.output, text)
     else:
         print(text)
+
     if arguments.plot:
         arguments.plot.write_text(plot(results, names))
     if arguments.json:
@@ -874,6 +903,7 @@ def main():
         arguments.json.write_text(
             json.dumps({"baselines": baselines, "cells": rows}, indent=2) + "\n"
         )
+
     failed = any("error" in row for by_name in results.values() for row in by_name.values())
     sys.exit(1 if failed else 0)
 

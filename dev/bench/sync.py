@@ -84,6 +84,7 @@ def measure(args, directory, endpoint, environment):
             *(name.replace("s3://", "F:") for name in (source, target)),
         ],
     }
+
     found = {(client, job): [] for client in clients for job in JOBS}
     for turn in range(args.rounds):
         order = list(clients)[turn % 3 :] + list(clients)[: turn % 3]
@@ -103,8 +104,10 @@ def measure(args, directory, endpoint, environment):
                 )
             subprocess.run(["diff", "-r", tree, back], check=True)
             shutil.rmtree(back)
+
     print(
-        f"{args.files} files of 0 to 64 KiB and {args.large} of 64 MiB, {args.rounds} rounds, endpoint {endpoint}\n"
+        f"{args.files} files of 0 to 64 KiB and {args.large} of 64 MiB, {args.rounds} rounds, "
+        f"endpoint {endpoint}\n"
     )
     print("| client | " + " | ".join(f"{job}, s | CPU s" for job in JOBS) + " |")
     print("| --- |" + " ---: | ---: |" * len(JOBS))
@@ -127,6 +130,7 @@ def main():
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
     )
+
     try:
         known = directory / "data/endpoints.json"
         while not known.exists():

@@ -133,6 +133,7 @@ class Shell:
         # functions.
         tracing = f"exec 9> {trace}\nBASH_XTRACEFD=9\nPS4='+ $EPOCHREALTIME '\nset -x\n"
         script.write_text(f"trap 'failed=$?' ERR\nfailed=0\n{tracing}{code}\nset +x\ntrap - ERR\n")
+
         # The manual's function `well` writes here what it waits for.
         waited_for = self.directory / "status"
         waited_for.unlink(missing_ok=True)
@@ -140,6 +141,7 @@ class Shell:
             f". {script} > {output} 2>&1; echo $failed > {status}.new; mv {status}.new {status}\n"
         )
         self.process.stdin.flush()
+
         end = time.monotonic() + BLOCK_DEADLINE_S
         while not status.exists():
             has_died = self.process.poll() is not None
@@ -166,6 +168,7 @@ def run(pages, arguments):
     directory = pathlib.Path(tempfile.mkdtemp(prefix="ferrozone-operations-"))
     (directory / "bin").mkdir()
     (directory / "bin" / "ferrozone").symlink_to(arguments.binary.resolve())
+
     own = network()
     environment = {
         # Credentials and settings of whoever runs this are not part of it.
@@ -180,6 +183,7 @@ def run(pages, arguments):
     }
     if "operations.md" not in pages:
         environment |= {name: f"{own}1:{port}" for name, port in ADDRESSES.items()}
+
     passed = failed = 0
     shell = Shell(directory, environment)
     try:
@@ -191,6 +195,7 @@ def run(pages, arguments):
             printed = printed.replace(own, "127.0.0.")
             absent = missing(expected, printed) if expected and status == 0 else []
             took = time.monotonic() - began
+
             good = status == 0 and not absent
             passed, failed = passed + good, failed + (not good)
             print(f"{'ok  ' if good else 'FAIL'} {page}:{line} ({took:.1f} s)", flush=True)
@@ -201,6 +206,7 @@ def run(pages, arguments):
                 )
             for word in absent:
                 print(f"    not printed: {word}")
+
             if status != 0:
                 print(f"    exit code {status}; what follows rests on it")
                 for log in sorted(directory.glob("*.log")):
@@ -230,6 +236,7 @@ def main():
         help="only the runs with these pages, such as tutorial.md",
     )
     arguments = parser.parse_args()
+
     runs = [pages for pages in RUNS if not arguments.pages or set(pages) & set(arguments.pages)]
     counts = [run(pages, arguments) for pages in runs]
     passed, failed = (sum(count) for count in zip(*counts)) if counts else (0, 0)

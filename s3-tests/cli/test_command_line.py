@@ -60,17 +60,20 @@ def test_a_bucket_from_its_making_to_its_end(run, s3, tmp_path):
     name = fresh_name()
     run("mb", f"s3://{name}")
     assert f"s3://{name}\n" in run("ls").decode()
+
     (tmp_path / "a b+ü").write_bytes(b"hello")
     run("cp", str(tmp_path / "a b+ü"), f"s3://{name}/folder/")
     assert keys_of(s3, name) == ["folder/a b+ü"]
     assert run("cat", f"s3://{name}/folder/a b+ü") == b"hello"
     assert "folder/" in run("ls", f"s3://{name}").decode()
     assert "5 B  folder/a b+ü\n" in run("ls", "-r", f"s3://{name}").decode()
+
     run("cp", "-", f"s3://{name}/page.html", stdin=b"<p>")
     assert s3.head_object(Bucket=name, Key="page.html")["ContentType"] == "text/html"
     run("rm", f"s3://{name}/page.html")
     run("cp", f"s3://{name}/folder/a b+ü", f"s3://{name}/copy")
     assert body_of(s3, name, "copy") == b"hello"
+
     assert "BucketNotEmpty" in run("rb", f"s3://{name}", code=1)
     run("rm", f"s3://{name}/copy")
     assert keys_of(s3, name) == ["folder/a b+ü"]
@@ -148,6 +151,7 @@ def test_a_closed_output_ends_a_download(server, s3, bucket, client_environment)
     s3.put_object(Bucket=bucket, Key="long", Body=bytes(64 << 20))
     reader, closed = os.pipe()
     os.close(reader)
+
     for words in [
         ("cat", f"s3://{bucket}/long"),
         ("sh", "--data-dir", str(server.data), "key", "cat", f"/s3v/{bucket}/long"),
@@ -248,16 +252,20 @@ def test_files_and_objects_move(run, s3, bucket, tmp_path):
     (tmp_path / "tree/x").mkdir(parents=True)
     (tmp_path / "tree/long").write_bytes(long)
     (tmp_path / "tree/x/y").write_bytes(b"y")
+
     run("mv", "-r", str(tmp_path / "tree"), f"s3://{bucket}/a")
     assert keys_of(s3, bucket) == ["a/long", "a/x/y"] and not [*tmp_path.rglob("*y")]
+
     s3.put_object(Bucket=bucket, Key="ab/x/y", Body=b"another")
     planned = run("mv", "-r", "--dry-run", f"s3://{bucket}/a", f"s3://{bucket}/b").decode()
     assert (
         f"would move s3://{bucket}/a/x/y to s3://{bucket}/b/x/y\n" in planned
         and len(keys_of(s3, bucket)) == 3
     )
+
     report = json.loads(run("mv", "-r", "--json", f"s3://{bucket}/a", f"s3://{bucket}/b"))
     assert report == {"dry_run": False, "moved": 2, "failed": 0}
+
     run("mv", f"s3://{bucket}/b/x/y", f"s3://{bucket}/c")
     assert keys_of(s3, bucket) == ["ab/x/y", "b/long", "c"]
     run("mv", f"s3://{bucket}/b/long", str(tmp_path))
@@ -350,6 +358,7 @@ def test_deleted_keys_come_back(run, sh_key, s3, versioned):
     run("rm", f"s3://{bucket}/pc")
     # The versions of a key can fill several pages.
     s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "p/b"}] * 1000})
+
     first = sh_key("versions", f"/s3v/{bucket}/p/a").splitlines()
     assert len(first) == 3 and first[1].endswith("deleted  latest") and first[2].endswith("3 B")
     assert "There are more" in sh_key("versions", f"/s3v/{bucket}/")
@@ -357,6 +366,7 @@ def test_deleted_keys_come_back(run, sh_key, s3, versioned):
         "2 restored, 0 deleted, 0 unchanged, 0 failed\n"
     )
     assert keys_of(s3, bucket) == ["p/a", "p/b"] and body_of(s3, bucket, "p/b") == b"p/b"
+
     assert "1 restored, 0 deleted, 2 unchanged" in sh_key(
         "undelete", "--prefix", f"/s3v/{bucket}/p"
     )
@@ -415,6 +425,7 @@ def test_folders_have_sizes(run, s3, versioned):
     }
     assert list(usage(f"s3://{bucket}/a", "--depth", "2")) == ["a/b/", "a/", "a"]
     assert usage() == {"": {"size": 1054, "objects": 3}}
+
     with_versions = usage(f"s3://{bucket}", "--versions")
     assert with_versions["c/"] == {
         "size": 0,
@@ -456,6 +467,7 @@ def test_the_cluster_is_watched(run, server, client_environment):
     words = ("top", *server.operated_by())
     once = run(*words).decode()
     assert "datanodes" in once and "CONTAINERS" in once and "\x1b" not in once
+
     screen, terminal = pty.openpty()
     with subprocess.Popen(
         [servers.binary(), *words, "--every", "1"], env=client_environment, stdout=terminal
@@ -466,6 +478,7 @@ def test_the_cluster_is_watched(run, server, client_environment):
             shown += os.read(screen, 10_000)
         process.send_signal(signal.SIGINT)
         assert process.wait(30) == 0
+
     # Linux keeps the last output for the reader, and then reports an error.
     with open(screen, "rb", buffering=0) as rest, contextlib.suppress(OSError):
         while more := rest.read(10_000):

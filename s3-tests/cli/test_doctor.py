@@ -32,17 +32,20 @@ def doctor(client_environment, tmp_path):
         lower = (
             (lambda: resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))) if limit else None
         )
+
         command = [servers.binary(), "doctor", "--json", *map(str, words)]
         environment = client_environment | (environment or {})
         done = subprocess.run(
             command, env=environment, capture_output=True, timeout=60, preexec_fn=lower
         )
+
         assert done.stdout, done.stderr
         findings = json.loads(done.stdout)
         assert done.returncode == any(finding["verdict"] == "problem" for finding in findings), (
             done.stderr
         )
         assert all((finding["verdict"] == "ok") == (not finding["remedy"]) for finding in findings)
+
         faults = {}
         for finding in findings:
             if finding["verdict"] != "ok":
@@ -75,10 +78,14 @@ def instead(tmp_path):
 def node(*peers, more=""):
     """A gateway whose meta nodes have these ports."""
     meta = "".join(
-        f'[[meta]]\nname = "m{n}"\nraft_id = {n}\naddress = "127.0.0.1:{port}"\nincarnation = "{uuid.uuid4()}"\n'
+        f'[[meta]]\nname = "m{n}"\nraft_id = {n}\naddress = "127.0.0.1:{port}"\n'
+        f'incarnation = "{uuid.uuid4()}"\n'
         for n, port in enumerate(peers, 1)
     )
-    return f'{more}\n[node]\nname = "g"\nroles = ["gateway"]\n[internal]\naddress = "127.0.0.1:9"\n{meta}'
+    return (
+        f'{more}\n[node]\nname = "g"\nroles = ["gateway"]\n[internal]\naddress = "127.0.0.1:9"\n'
+        f"{meta}"
+    )
 
 
 class Proxy:
@@ -135,7 +142,10 @@ def test_a_proxy_that_changes_requests(doctor, server):
 def test_a_taken_port_and_an_address_of_another_machine(doctor, tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        config = f'data_dir = "data"\n[s3]\naddress = "127.0.0.1:{port}"\n[admin]\naddress = "192.0.2.1:9001"\n'
+        config = (
+            f'data_dir = "data"\n[s3]\naddress = "127.0.0.1:{port}"\n[admin]\n'
+            'address = "192.0.2.1:9001"\n'
+        )
         found = doctor(config=config)
     assert "another program" in found["s3.address"] and "does not have" in found["admin.address"]
 
@@ -143,7 +153,10 @@ def test_a_taken_port_and_an_address_of_another_machine(doctor, tmp_path):
 def test_directories_that_cannot_hold_data(doctor, tmp_path):
     (tmp_path / "file").write_text("")
     found = doctor(
-        config='data_dir = "file/data"\n[s3]\naddress = "127.0.0.1:0"\n[admin]\naddress = "127.0.0.1:0"\n'
+        config=(
+            'data_dir = "file/data"\n[s3]\naddress = "127.0.0.1:0"\n[admin]\n'
+            'address = "127.0.0.1:0"\n'
+        )
     )
     assert "cannot write" in found["disk of om.dir"]
     shared_memory = pathlib.Path("/dev/shm")
@@ -216,7 +229,10 @@ def test_nodes_that_are_silent_or_live_in_another_time(doctor, tmp_path):
 
 def test_certificates_that_expire_or_do_not_fit(doctor, tmp_path):
     for name, days in [("soon", 5), ("fine", 400)]:
-        words = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -days {days} -keyout {name}.key -out {name}.pem"
+        words = (
+            f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -days {days} -keyout "
+            f"{name}.key -out {name}.pem"
+        )
         subprocess.run(words.split(), cwd=tmp_path, check=True, capture_output=True)
     files = '[{}]\ncertificate = "{}.pem"\nkey = "{}.key"\n'.format
     found = doctor(config=files("s3", "soon", "soon") + files("admin", "fine", "soon"))

@@ -105,6 +105,7 @@ def test_everything_comes_over(mirror, source, s3):
     source.create_bucket(Bucket=bucket)
     source.put_object(Bucket=bucket, Key="before", Body=b"written before there were versions")
     set_versioning(source, bucket, "Enabled")
+
     more = dict(
         Metadata={"a": "b c"},
         Tagging="x%20y=1%2B2&z=",
@@ -112,12 +113,14 @@ def test_everything_comes_over(mirror, source, s3):
         CacheControl="no-store",
         ContentDisposition="inline",
     )
+
     source.put_object(Bucket=bucket, Key="ü +%/&", Body=b"1", **more)
     source.put_object(Bucket=bucket, Key="ü +%/&", Body=b"1", Metadata={"a": "c"})
     source.delete_object(Bucket=bucket, Key="ü +%/&")
     source.put_object(Bucket=bucket, Key="back", Body=pattern(3 << 20))
     source.delete_object(Bucket=bucket, Key="back")
     source.put_object(Bucket=bucket, Key="back", Body=b"")
+
     upload = source.create_multipart_upload(Bucket=bucket, Key="long", **more)["UploadId"]
     bodies = [pattern(PART, 1), pattern(PART + 7, 2), b"end"]
     tags = [
@@ -318,6 +321,7 @@ def test_locks_that_were_left_are_named(mirror, source, s3):
     )
     source.put_object(Bucket=bucket, Key="held", Body=b"x", ObjectLockLegalHoldStatus="ON")
     source.put_object(Bucket=bucket, Key="free", Body=b"x")
+
     for words in (["--dry-run"], [], []):
         left = reasons(mirror(*words, f"s3://{bucket}", code=1))
         assert sorted(left) == ["", "held", "kept"]
@@ -368,6 +372,7 @@ def test_all_else_that_was_left_is_named(mirror, source, s3):
     source.put_object(Bucket=bucket, Key="described", Body=b"x", Metadata={"a": "1"})
     source.put_object(Bucket=bucket, Key="public", Body=b"x", ACL="public-read")
     source.put_object(Bucket=bucket, Key="cold", Body=b"x", StorageClass="STANDARD_IA")
+
     deny = {
         "Effect": "Deny",
         "Principal": "*",
@@ -380,6 +385,7 @@ def test_all_else_that_was_left_is_named(mirror, source, s3):
         Bucket=bucket,
         CORSConfiguration={"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]},
     )
+
     left = reasons(mirror(f"s3://{bucket}", code=1))
     assert sorted(left) == ["", "cold", "public"]
     assert (

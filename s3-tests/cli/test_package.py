@@ -24,7 +24,10 @@ def test_completions_and_pages_of_the_manual(run, tmp_path):
         assert b"mirror" in run("completions", shell)
     if shutil.which("bash"):
         (tmp_path / "script").write_bytes(run("completions", "bash"))
-        typed = 'source ./script; COMP_WORDS=(ferrozone mir); COMP_CWORD=1; _ferrozone ferrozone mir ferrozone; echo "${COMPREPLY[*]}"'
+        typed = (
+            "source ./script; COMP_WORDS=(ferrozone mir); COMP_CWORD=1; "
+            '_ferrozone ferrozone mir ferrozone; echo "${COMPREPLY[*]}"'
+        )
         done = subprocess.run(["bash", "-c", typed], cwd=tmp_path, capture_output=True, check=True)
         assert done.stdout == b"mirror\n"
     page = run("man", "sync").decode()
@@ -55,6 +58,7 @@ def test_a_server_runs_as_any_user():
         binary = shutil.copy(servers.binary(), data / "ferrozone")
         words = [binary, "server", data, "--s3-addr", "127.0.0.1:0", "--admin-addr", "127.0.0.1:0"]
         user = dict(user=54321, group=54321, extra_groups=[], cwd="/", env={})
+
         with subprocess.Popen(
             words, **user, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
         ) as process:
@@ -79,12 +83,14 @@ def test_a_debian_package_is_whole(tmp_path):
     package = subprocess.run(
         xtask, env=quick, check=True, capture_output=True, text=True
     ).stdout.split()[-1]
+
     subprocess.run(["dpkg-deb", "-x", package, root], check=True)
     subprocess.run(
         ["sh", "-n"],
         input=subprocess.check_output(["dpkg-deb", "-I", package, "postinst"]),
         check=True,
     )
+
     program = root / "usr/bin/ferrozone"
     assert b"ferrozone" in subprocess.check_output([program, "--version"])
     for name in (
@@ -93,12 +99,14 @@ def test_a_debian_package_is_whole(tmp_path):
         "bash-completion/completions/ferrozone",
     ):
         assert (root / "usr/share" / name).stat().st_size > 1000
+
     # The configuration is one that the server understands.
     done = subprocess.run(
         [program, "doctor", "--json", "--config", root / "etc/ferrozone/node.toml"],
         capture_output=True,
     )
     assert done.stdout.startswith(b"["), done.stderr
+
     if shutil.which("systemd-analyze"):
         unit = root / "usr/lib/systemd/system/ferrozone.service"
         # It looks for the program at its place.

@@ -29,23 +29,27 @@ def test_credentials_are_generated_told_once_and_kept(make_server):
     server = make_server(environment={"FERROZONE_ROOT_USER": "", "FERROZONE_ROOT_PASSWORD": ""})
     server.environment = {}
     server.start()
+
     given = settings(server)
     assert given["endpoint"] == server.endpoint and given["region"]
     assert given["secret_key"] in server.out_path.read_text(), "the first start tells the secret"
     assert given["secret_key"] not in server.log()
     client_of(server, given["access_key"], given["secret_key"]).create_bucket(Bucket="demo")
+
     holders = [
         path
         for path in server.data.iterdir()
         if path.is_file() and given["secret_key"] in path.read_text("latin-1")
     ]
     assert holders and all(stat.S_IMODE(path.stat().st_mode) == 0o600 for path in holders)
+
     server.stop()
     server.out_path.write_text("")
     server.start()
     assert settings(server)["secret_key"] == given["secret_key"]
     assert given["secret_key"] not in server.out_path.read_text(), "a later start does not"
     client_of(server, given["access_key"], given["secret_key"]).head_bucket(Bucket="demo")
+
     for name in ("AWS_ENDPOINT_URL", "S3_ENDPOINT_URL"):
         assert f"export {name}={server.endpoint}\n" in settings(server, "sh"), (
             "s5cmd reads the second"
@@ -102,24 +106,29 @@ def test_all_is_there_after_a_kill(make_server):
     bodies = {f"k{number:03}": pattern(number * 977, seed=number) for number in range(60)}
     for key, body in bodies.items():
         s3.put_object(Bucket="box", Key=key, Body=body, Metadata={"k": key})
+
     upload = s3.create_multipart_upload(Bucket="box", Key="multi")["UploadId"]
     part = s3.upload_part(
         Bucket="box", Key="multi", UploadId=upload, PartNumber=1, Body=pattern(5 << 20)
     )
+
     for _ in range(3):
         server.kill()
         server.start()
+
     s3 = client_of(server)
     assert keys_of(s3, "box") == sorted(bodies)
     for key, body in bodies.items():
         got = s3.get_object(Bucket="box", Key=key)
         assert (got["Body"].read(), got["Metadata"]) == (body, {"k": key})
+
     last = s3.upload_part(Bucket="box", Key="multi", UploadId=upload, PartNumber=2, Body=b"tail")
     parts = [{"PartNumber": 1, "ETag": part["ETag"]}, {"PartNumber": 2, "ETag": last["ETag"]}]
     s3.complete_multipart_upload(
         Bucket="box", Key="multi", UploadId=upload, MultipartUpload={"Parts": parts}
     )
     assert body_of(s3, "box", "multi") == pattern(5 << 20) + b"tail"
+
     server.stop()
     server.check_log()
 
@@ -129,6 +138,7 @@ def test_a_missing_directory_is_not_begun_anew(make_server, tmp_path):
     client_of(server).create_bucket(Bucket="box")
     client_of(server).put_object(Bucket="box", Key="k", Body=b"kept")
     server.stop()
+
     for name in ("om", "scm", "disk1"):
         place = server.data / name
         place.rename(tmp_path / "aside")
@@ -143,6 +153,7 @@ def test_a_missing_directory_is_not_begun_anew(make_server, tmp_path):
             )
         place.rmdir()
         (tmp_path / "aside").rename(place)
+
     server.start()
     assert body_of(client_of(server), "box", "k") == b"kept"
     server.stop()
@@ -157,12 +168,14 @@ def test_a_data_directory_is_not_begun_anew_beside_its_metadata(make_server, tmp
     client_of(server).create_bucket(Bucket="box")
     client_of(server).put_object(Bucket="box", Key="k", Body=b"kept")
     server.stop()
+
     server.data.rename(tmp_path / "aside")
     for _ in range(2):
         assert not server.launch_and_see(), "started without the disk"
         assert server.process.returncode == 78
     assert "disk1 is missing or empty" in server.log()
     assert not (server.data / "cluster.json").exists()
+
     shutil.rmtree(server.data)
     (tmp_path / "aside").rename(server.data)
     server.start()

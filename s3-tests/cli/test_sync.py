@@ -83,6 +83,7 @@ def test_only_what_the_source_lacks_is_deleted(run, sync, s3, bucket, tree, tmp_
     sync(tree, f"s3://{bucket}")
     back = tmp_path / "back"
     sync(f"s3://{bucket}", back)
+
     (tree / "a").unlink()
     (tree / "b/c").unlink()
     assert sync(tree, f"s3://{bucket}")["only_in_target"] == 2
@@ -92,6 +93,7 @@ def test_only_what_the_source_lacks_is_deleted(run, sync, s3, bucket, tree, tmp_
         and "Nothing was changed: 0 to copy (0 B), 2 to delete, 4 unchanged" in planned
     )
     assert len(keys_of(s3, bucket)) == 6
+
     excluded = ("--exclude", "b/*")
     assert counts(sync(tree, f"s3://{bucket}", "--delete", *excluded), "deleted", "unchanged") == (
         1,

@@ -58,7 +58,8 @@ class Run:
         started = time.monotonic()
         outcome = work()
         self.say(
-            f"{what}: {outcome if outcome is not None else 'done'} ({time.monotonic() - started:.1f} s)"
+            f"{what}: {outcome if outcome is not None else 'done'} "
+            f"({time.monotonic() - started:.1f} s)"
         )
         return outcome
 
@@ -108,6 +109,7 @@ class Run:
                 shutil.copyfile(path, target)
                 count, held = count + 1, held + path.stat().st_size
         real = count
+
         dice = random.Random(1)
         while count < files or held < total:
             length = dice.choice([0, 10, 1000, 5000, 40_000, 300_000])
@@ -135,6 +137,7 @@ class Run:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
         )
+
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
             errors = pool.submit(sync.stderr.read)
             for line in sync.stdout:
@@ -143,6 +146,7 @@ class Run:
                 if len(reported) == files // 2 and self.server.is_alive():
                     self.server.kill()
             errors.result()
+
         assert not self.server.is_alive(), "the sync ended before half of it was reported"
         assert sync.wait() != 0, "a sync to a dead server must fail"
         return reported
@@ -185,6 +189,7 @@ class Run:
             self.step("make a big file", lambda: self.make_big(big))
             self.server.start()
             client_of(self.server).create_bucket(Bucket=BUCKET)
+
             self.step(
                 "sync",
                 lambda: (
@@ -196,6 +201,7 @@ class Run:
                 "upload the big file",
                 lambda: self.do("cp", "big", f"s3://{BUCKET}/big", "--only-show-errors") or None,
             )
+
             reported = self.sync_and_kill(files)
             self.say(f"killed with {len(reported)} uploads reported")
             self.step("restart", lambda: self.server.start() and None)
@@ -207,6 +213,7 @@ class Run:
                     or None
                 ),
             )
+
             for prefix in ("first", "second"):
                 self.step(f"download and compare {prefix}", lambda: self.compare(prefix))
             self.step("download and compare the big file", self.compare_big)
@@ -228,6 +235,7 @@ def main():
         "--dir", help="a directory with room for four times the bytes; a temporary one when absent"
     )
     arguments = parser.parse_args()
+
     directory = pathlib.Path(arguments.dir or tempfile.mkdtemp(prefix="real-tree-"))
     directory.mkdir(parents=True, exist_ok=True)
     Run(directory).run(arguments.source, arguments.files, arguments.bytes, arguments.big)

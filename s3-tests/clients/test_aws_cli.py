@@ -25,6 +25,7 @@ FILES = {
 def test_upload_list_download_delete(client_environment, s3, bucket, tmp_path):
     source, target = tree(tmp_path / "source", FILES), tmp_path / "target"
     environment = {**client_environment, "LC_ALL": "C.UTF-8"}
+
     run(environment, "aws", "s3", "sync", str(source), f"s3://{bucket}/tree", "--only-show-errors")
     assert keys_of(s3, bucket) == sorted((f"tree/{name}" for name in FILES), key=str.encode)
     assert (
@@ -39,10 +40,12 @@ def test_upload_list_download_delete(client_environment, s3, bucket, tmp_path):
         )
         == ""
     )
+
     listing = run(environment, "aws", "s3", "ls", "--recursive", f"s3://{bucket}/")
     assert len(listing.splitlines()) == len(FILES)
     run(environment, "aws", "s3", "sync", f"s3://{bucket}/tree", str(target), "--only-show-errors")
     assert read_tree(target) == FILES
+
     (source / "a.txt").unlink()
     run(
         environment,
@@ -55,6 +58,7 @@ def test_upload_list_download_delete(client_environment, s3, bucket, tmp_path):
         "--only-show-errors",
     )
     assert "tree/a.txt" not in keys_of(s3, bucket)
+
     run(
         environment,
         "aws",
@@ -73,6 +77,7 @@ def test_upload_list_download_delete(client_environment, s3, bucket, tmp_path):
         f"s3://{bucket}/moved",
         "--only-show-errors",
     )
+
     run(environment, "aws", "s3", "rm", "--recursive", f"s3://{bucket}/tree", "--only-show-errors")
     assert keys_of(s3, bucket) == ["moved"]
     run(environment, "aws", "s3", "rb", "--force", f"s3://{bucket}")
@@ -103,6 +108,7 @@ def test_low_level_verbs(client_environment, bucket, tmp_path):
         "SHA256",
     )
     assert api("head-object", "--key", "k", "--checksum-mode", "ENABLED")["ChecksumSHA256"]
+
     api("get-object", "--key", "k", "--range", "bytes=2-4", str(tmp_path / "out"))
     assert (tmp_path / "out").read_bytes() == b"234"
     run(
@@ -117,6 +123,7 @@ def test_low_level_verbs(client_environment, bucket, tmp_path):
         str(tmp_path / "no"),
         expect=255,
     )
+
     assert api("list-objects-v2", "--max-items", "1")["Contents"][0]["Key"] == "k"
     api("delete-object", "--key", "k")
 

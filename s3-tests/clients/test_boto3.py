@@ -26,12 +26,14 @@ def test_upload_list_download_copy_delete(s3, bucket):
         io.BytesIO(body), bucket, "big", Config=transfer, ExtraArgs={"Metadata": {"a": "b"}}
     )
     assert keys_of(s3, bucket) == ["big"]
+
     s3.copy({"Bucket": bucket, "Key": "big"}, bucket, "copy", Config=transfer)
     for key in ("big", "copy"):
         out = io.BytesIO()
         s3.download_fileobj(bucket, key, out, Config=transfer)
         assert out.getvalue() == body
     assert s3.head_object(Bucket=bucket, Key="copy")["Metadata"] == {"a": "b"}
+
     s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": "big"}, {"Key": "copy"}]})
     assert keys_of(s3, bucket) == []
     s3.delete_bucket(Bucket=bucket)
@@ -57,6 +59,7 @@ def test_a_locked_bucket_is_emptied_by_bypass(server, s3, locked):
     transfer = boto3.s3.transfer.TransferConfig(
         multipart_threshold=5 * MIB, multipart_chunksize=5 * MIB
     )
+
     for key, size in (("small", 10), ("big", 6 * MIB)):
         s3.upload_fileobj(
             io.BytesIO(bytes(size)),
@@ -80,6 +83,7 @@ def test_a_locked_bucket_is_emptied_by_bypass(server, s3, locked):
         aws_secret_access_key=servers.ROOT_SECRET_KEY,
     )
     bucket = resource.Bucket(locked)
+
     bucket.objects.all().delete()
     assert keys_of(s3, locked) == []
     (answer,) = bucket.object_versions.delete()

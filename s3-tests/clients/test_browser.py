@@ -52,7 +52,10 @@ def test_a_form_uploads_a_file_that_a_page_reads(browser, site, s3, bucket, tmp_
         f"<input type=hidden name='{name}' value='{value}'>"
         for name, value in form["fields"].items()
     )
-    page = f"<form action='{form['url']}' method=post enctype=multipart/form-data>{fields}<input type=file name=file></form>"
+    page = (
+        f"<form action='{form['url']}' method=post enctype=multipart/form-data>{fields}<input "
+        "type=file name=file></form>"
+    )
     s3.put_object(Bucket=bucket, Key="upload.html", Body=page.encode(), ContentType="text/html")
     file = tmp_path / "a file.txt"
     file.write_bytes(b"from a browser")

@@ -47,18 +47,21 @@ def test_upload_list_download_delete(client):
     client.put_object(
         bucket_name=bucket, object_name="big", data=io.BytesIO(big), length=-1, part_size=5 * MIB
     )
+
     listed = client.list_objects(bucket_name=bucket, recursive=True)
     assert [entry.object_name for entry in listed] == ["a b/ü", "big"]
     assert {entry.object_name for entry in client.list_objects(bucket_name=bucket)} == {
         "a b/",
         "big",
     }
+
     assert body_of(client, bucket, "a b/ü") == b"small"
     assert body_of(client, bucket, "big") == big
     assert (
         body_of(client, bucket, "big", offset=5 * MIB - 3, length=10)
         == big[5 * MIB - 3 : 5 * MIB + 7]
     )
+
     client.copy_object(
         bucket_name=bucket,
         object_name="copy",
@@ -67,6 +70,7 @@ def test_upload_list_download_delete(client):
     sources = [ComposeSource(bucket_name=bucket, object_name=name) for name in ("big", "a b/ü")]
     client.compose_object(bucket_name=bucket, object_name="composed", sources=sources)
     assert body_of(client, bucket, "composed") == big + b"small"
+
     names = [entry.object_name for entry in client.list_objects(bucket_name=bucket, recursive=True)]
     errors = client.remove_objects(
         bucket_name=bucket, delete_object_list=[DeleteObject(name=name) for name in names]
@@ -107,11 +111,13 @@ def test_versions_and_locks(client):
     tags["a"] = "b c"
     more = dict(retention=retention, legal_hold=True, tags=tags)
     locked = client.put_object(**where, data=io.BytesIO(b"x"), length=1, **more).version_id
+
     assert client.get_object_retention(**where) == retention
     assert client.is_object_legal_hold_enabled(**where)
     assert client.get_object_tags(**where) == tags
     client.disable_object_legal_hold(**where)
     assert not client.is_object_legal_hold_enabled(**where)
+
     longer = Retention(mode=GOVERNANCE, retain_until_date=until + datetime.timedelta(days=1))
     client.set_object_retention(**where, config=longer)
     assert client.get_object_retention(**where, version_id=locked) == longer

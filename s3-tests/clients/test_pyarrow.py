@@ -38,13 +38,16 @@ def test_upload_list_download_delete(file_system, s3):
             out.write(body[at : at + 1_000_000])
     with file_system.open_output_stream(f"{bucket}/dir/small") as out:
         out.write(b"small")
+
     assert body_of(s3, bucket, "dir/big") == body
     with file_system.open_input_file(f"{bucket}/dir/big") as file:
         file.seek(10_000_001)
         assert file.read(100) == body[10_000_001:10_000_101]
+
     listed = file_system.get_file_info(fs.FileSelector(f"{bucket}/dir", recursive=True))
     assert sorted(info.base_name for info in listed) == ["big", "small", "sub"]
     assert file_system.get_file_info(f"{bucket}/none").type == fs.FileType.NotFound
+
     file_system.copy_file(f"{bucket}/dir/small", f"{bucket}/dir/copy")
     file_system.move(f"{bucket}/dir/copy", f"{bucket}/dir/moved")
     file_system.delete_file(f"{bucket}/dir/moved")

@@ -17,8 +17,10 @@ FILES = {"a.txt": b"a", "empty": b"", "sub/ü b.bin": pattern(100_000), "big.bin
 def rclone(client_environment, server, tmp_path):
     config = tmp_path / "rclone.conf"
     config.write_text(
-        f"[fz]\ntype = s3\nprovider = Other\nendpoint = {server.endpoint}\nregion = {servers.REGION}\n"
-        f"access_key_id = {servers.ROOT_ACCESS_KEY}\nsecret_access_key = {servers.ROOT_SECRET_KEY}\n"
+        f"[fz]\ntype = s3\nprovider = Other\nendpoint = {server.endpoint}\n"
+        f"region = {servers.REGION}\n"
+        f"access_key_id = {servers.ROOT_ACCESS_KEY}\n"
+        f"secret_access_key = {servers.ROOT_SECRET_KEY}\n"
     )
     flags = [
         "--config",
@@ -41,13 +43,16 @@ def test_sync_check_purge(rclone, s3, tmp_path):
     assert sorted(rclone("lsf", "-R", "--files-only", f"fz:{bucket}/tree").splitlines()) == sorted(
         FILES
     )
+
     rclone("sync", f"fz:{bucket}/tree", str(target))
     assert read_tree(target) == FILES
+
     # If only the time has changed, rclone copies the object onto itself.
     (source / "a.txt").touch()
     rclone("sync", str(source), f"fz:{bucket}/tree")
     rclone("moveto", f"fz:{bucket}/tree/a.txt", f"fz:{bucket}/moved")
     assert s3.get_object(Bucket=bucket, Key="moved")["Body"].read() == b"a"
+
     rclone("purge", f"fz:{bucket}")
     assert refusal(s3.head_bucket, Bucket=bucket)[0] == 404
 
@@ -74,11 +79,13 @@ def test_old_versions_are_files_with_their_time(rclone, s3, versioned):
     assert files() == ["dir/a.txt"]
     assert sorted(files("--s3-versions")) == sorted(["dir/a.txt", *old.values()])
     assert rclone("cat", "--s3-versions", f"fz:{versioned}/{old['dir/a.txt']}") == "old"
+
     # A copy of an old version brings a deleted file back.
     rclone(
         "copyto", "--s3-versions", f"fz:{versioned}/{old['gone.txt']}", f"fz:{versioned}/gone.txt"
     )
     assert s3.get_object(Bucket=versioned, Key="gone.txt")["Body"].read() == b"gone"
+
     rclone("deletefile", "--s3-versions", f"fz:{versioned}/{old['dir/a.txt']}")
     rclone("backend", "cleanup-hidden", f"fz:{versioned}")
     page = s3.list_object_versions(Bucket=versioned)
@@ -87,5 +94,6 @@ def test_old_versions_are_files_with_their_time(rclone, s3, versioned):
         "gone.txt": True,
     }
     assert "DeleteMarkers" not in page
+
     rclone("purge", f"fz:{versioned}")
     assert refusal(s3.head_bucket, Bucket=versioned)[0] == 404

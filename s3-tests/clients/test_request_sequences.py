@@ -64,11 +64,13 @@ def test_velero_tags_its_backups(s3, versioned, tmp_path, tagging):
         more = {"Tagging": tagging, "ChecksumAlgorithm": "CRC32"}
         s3.upload_file(str(tmp_path / name), versioned, key, Config=transfer, ExtraArgs=more)
         assert s3.head_object(Bucket=versioned, Key=key).get("TagCount", 0) == tagging.count("=")
+
     page = s3.list_objects_v2(Bucket=versioned, Prefix="backups/", Delimiter="/")
     assert [entry["Prefix"] for entry in page["CommonPrefixes"]] == ["backups/daily/"]
     for key in sorted(keys_of(s3, versioned, Prefix="backups/daily/"), reverse=True):
         s3.delete_object(Bucket=versioned, Key=key)
     assert keys_of(s3, versioned) == []
+
     # The tags stay with the versions, so that rules for tags still apply to them.
     for entry in s3.list_object_versions(Bucket=versioned, Prefix="backups/")["Versions"]:
         where = dict(Bucket=versioned, Key=entry["Key"], VersionId=entry["VersionId"])
@@ -101,7 +103,10 @@ def test_terraform_sets_versions_and_lock_and_destroys(s3, bucket):
     # To destroy the resource of a locked bucket it suspends the versions and looks for this
     # message.
     refused = error_of(set_versioning, s3, bucket, "Suspended")["Error"]
-    message = "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed"
+    message = (
+        "An Object Lock configuration is present on this bucket, "
+        "so the versioning state cannot be changed"
+    )
     assert refused["Code"] == "InvalidBucketState" and message in refused["Message"]
 
     put(s3, bucket, "retained", b"x")

@@ -58,13 +58,16 @@ def test_a_deleted_repository_comes_back_from_its_versions(restic, s3, tmp_path)
     source, target = tree(tmp_path / "source", FILES), tmp_path / "target"
     call("init")
     call("backup", str(source))
+
     files = [{"Key": key} for key in keys_of(s3, bucket)]
     markers = s3.delete_objects(Bucket=bucket, Delete={"Objects": files})["Deleted"]
     assert keys_of(s3, bucket) == []
+
     markers = [
         {"Key": entry["Key"], "VersionId": entry["DeleteMarkerVersionId"]} for entry in markers
     ]
     s3.delete_objects(Bucket=bucket, Delete={"Objects": markers})
+
     call("check", "--read-data")
     call("restore", "latest", "--target", str(target))
     assert read_tree(target / source.relative_to("/")) == FILES

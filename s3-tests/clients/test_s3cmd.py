@@ -16,8 +16,10 @@ def s3cmd(client_environment, server, tmp_path):
     host = server.endpoint.removeprefix("http://")
     config = tmp_path / "s3cfg"
     config.write_text(
-        f"[default]\naccess_key = {servers.ROOT_ACCESS_KEY}\nsecret_key = {servers.ROOT_SECRET_KEY}\n"
-        f"host_base = {host}\nhost_bucket = {host}\nuse_https = False\nmultipart_chunk_size_mb = 5\n"
+        f"[default]\naccess_key = {servers.ROOT_ACCESS_KEY}\n"
+        f"secret_key = {servers.ROOT_SECRET_KEY}\n"
+        f"host_base = {host}\nhost_bucket = {host}\nuse_https = False\n"
+        "multipart_chunk_size_mb = 5\n"
     )
     return lambda *words, **more: run(
         client_environment, "s3cmd", "-c", str(config), "--no-progress", *words, **more

@@ -136,6 +136,7 @@ def test_the_cookie_alone_reads_and_changes_nothing(page, server, s3, bucket):
         "/api/admin?to=/api/v1/om",
         "/api/session",
     ]
+
     for method in ("GET", "PUT", "DELETE"):
         assert [send(console, method, target, stolen).status for target in targets] == [401] * len(
             targets
@@ -193,6 +194,7 @@ def test_names_full_of_markup_are_shown_and_never_run(page, s3, bucket):
             ContentType="text/html",
             Metadata=metadata,
         )
+
     page.sign_in()
     page.open(f"objects?bucket={bucket}")
     page.sees("<script>document.title='run'</")
@@ -200,6 +202,7 @@ def test_names_full_of_markup_are_shown_and_never_run(page, s3, bucket):
     page.sees("line\\u000abreak\\u0001")
     page.click("100%25 + 1#?.txt")
     page.sees("<img src=x onerror=document.title='run'>")
+
     # The object itself, opened as a page, is a download.
     page.open(f"objects?bucket={bucket}&prefix=a/")
     page.click("/")
@@ -355,6 +358,7 @@ def test_folders_are_copied_moved_and_deleted(page, s3, bucket):
     assert s3.head_object(Bucket=bucket, Key="moved/old/deep/007.txt")["Metadata"] == {
         "of": "007.txt"
     }
+
     page.press("[aria-label='Choose all shown']")
     page.click("Delete")
     page.sees("Delete 60 objects, 420 B, for good")
@@ -368,7 +372,10 @@ def test_tables_and_papers_are_previewed(page, s3, bucket):
     s3.put_object(
         Bucket=bucket,
         Key="b.md",
-        Body=b"# Title\n\n<script>document.title='run'</script>\n\n[bad](javascript:alert(1)) **bold**",
+        Body=(
+            b"# Title\n\n<script>document.title='run'</script>\n\n"
+            b"[bad](javascript:alert(1)) **bold**"
+        ),
     )
     s3.put_object(
         Bucket=bucket,
@@ -376,6 +383,7 @@ def test_tables_and_papers_are_previewed(page, s3, bucket):
         Body=b"<script>parent.document.title='run'</script>",
         ContentType="application/pdf",
     )
+
     page.sign_in()
     page.open(f"objects?bucket={bucket}&key=a.csv")
     page.sees('x "y"')
@@ -383,10 +391,12 @@ def test_tables_and_papers_are_previewed(page, s3, bucket):
         'x "y"',
         "<b>,\\u000a2",
     ]
+
     page.click("b.md")
     page.sees("<script>document.title='run'</script>")
     assert page.find(".document strong").text == "bold"
     assert not page.browser.find_elements("css selector", ".document a")
+
     page.click("c.pdf")
     page.find("iframe.preview")
     assert page.browser.title != "run"

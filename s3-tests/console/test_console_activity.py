@@ -61,11 +61,14 @@ def test_a_refusal_says_why_and_shows_no_signature(page, s3, bucket):
         with pytest.raises(urllib.error.HTTPError) as refusal:
             urllib.request.urlopen(url.replace("/private", f"/{key}"), timeout=WAIT_S)
         assert refusal.value.code == status
+
     page.open(f"activity?text={bucket}/other&status=403")
     page.press(".requests tbody a")
     page.sees("Refused because")
+
     everything = page.browser.execute_async_script(
-        "fetch('api/admin?to=' + encodeURIComponent('/api/v1/requests?max=1000'), {headers: arguments[0]})"
+        "fetch('api/admin?to=' + encodeURIComponent('/api/v1/requests?max=1000'), {headers: "
+        "arguments[0]})"
         ".then(answer => answer.text()).then(arguments[1])",
         {TOKEN_HEADER: page.token()},
     )

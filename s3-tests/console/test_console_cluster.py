@@ -38,8 +38,10 @@ def findings_of(browser):
     browser.execute_script(AXE.read_text())
     found = browser.execute_async_script(
         "const done = arguments[arguments.length - 1];"
-        "axe.run().then(({violations}) => done(violations.filter(({impact}) => ['serious', 'critical'].includes(impact))"
-        ".map(({id, nodes}) => [id, ...nodes.slice(0, 3).map(({html, failureSummary}) => html + failureSummary)])))"
+        "axe.run().then(({violations}) => done(violations.filter(({impact}) => ['serious', "
+        "'critical'].includes(impact))"
+        ".map(({id, nodes}) => [id, ...nodes.slice(0, 3).map(({html, "
+        "failureSummary}) => html + failureSummary)])))"
     )
     return found
 
@@ -48,11 +50,13 @@ def test_every_page_of_a_cluster_serves_everybody(browser, cluster, tmp_path):
     if not AXE.exists():
         assert "CI" not in os.environ, "axe is missing: run `npm ci` in admin/console/web"
         pytest.skip("axe is missing: run `npm ci` in admin/console/web")
+
     s3, bucket = client_of(cluster), fresh_name()
     s3.create_bucket(Bucket=bucket)
     s3.put_object(Bucket=bucket, Key="notes/a.md", Body=b"# A\n\n[link](https://example.com)\n")
     page = Page(browser, cluster.console())
     page.sign_in()
+
     where = f"bucket={bucket}&prefix=notes/&key=notes/a.md"
     bucket_pages = [f"{page}?bucket={bucket}" for page in ("objects", "bucket", "access")]
     addresses = [
@@ -65,6 +69,7 @@ def test_every_page_of_a_cluster_serves_everybody(browser, cluster, tmp_path):
         "cluster",
         "activity",
     ]
+
     for width in WIDTHS:
         metrics = {"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": width < 600}
         browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
@@ -95,10 +100,12 @@ def test_a_folder_and_a_large_file_survive_the_end_of_a_datanode(browser, cluste
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_text(f"file {number}")
     film.write_bytes(os.urandom(1 << 20) * MIB)
+
     page = Page(browser, cluster.console())
     page.sign_in()
     page.open("cluster")
     page.sees("All datanodes answer.")
+
     page.open(f"objects?bucket={bucket}")
     page.find("[aria-label='Folder to upload']").send_keys(str(folder))
     page.sees(f"Uploaded {FILES:,} files")
@@ -113,6 +120,7 @@ def test_a_folder_and_a_large_file_survive_the_end_of_a_datanode(browser, cluste
     page.open("cluster")
     page.sees("1 of 3 datanodes does not answer.")
     assert body_of(s3, bucket, film.name) == film.read_bytes()
+
     cluster.launch_node(node)
     page.sees("All datanodes answer.")
     page.sees("All have their replicas.")

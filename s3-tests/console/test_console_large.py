@@ -49,6 +49,7 @@ def test_a_bucket_of_many_objects_scrolls_to_its_end(page, server, bucket, clien
         server.endpoint,
     ]
     subprocess.run([binary(), *words], env=client_environment, check=True, capture_output=True)
+
     page.sign_in()
     first_load = page.wait("the first paint", lambda: page.browser.execute_script(FIRST_LOAD))
     page.open(f"objects?bucket={bucket}")
@@ -59,10 +60,12 @@ def test_a_bucket_of_many_objects_scrolls_to_its_end(page, server, bucket, clien
         name = wait_until("the list", first, WAIT_S)
         page.click(name)
         wait_until("the folder", lambda: first() not in (None, name), WAIT_S)
+
     page.browser.set_script_timeout(600)
     longest = page.browser.execute_async_script(SCROLL, KEYS)
     print(
-        f"{KEYS:,} objects: first load {first_load:.0f} ms, longest pause between two frames {longest:.0f} ms"
+        f"{KEYS:,} objects: first load {first_load:.0f} ms, "
+        f"longest pause between two frames {longest:.0f} ms"
     )
     last = page.browser.execute_script(
         "return [...document.querySelectorAll('.rows td.key a')].at(-1).textContent"

@@ -136,13 +136,16 @@ def test_rules_that_delete_say_before_what_they_would(page, s3, bucket):
     }
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [tagged]})
     s3.put_object(Bucket=bucket, Key="tmp/<i>old</i>", Body=b"x" * 2048)
+
     forms = Settings(page, bucket)
     page.sees("Objects with the tag team = web are deleted after 3 days.")
     forms.open("lifecycle")
     page.sees("Another rule stays as it is")
+
     page.click("Add a rule")
     page.click("Save")
     page.sees("Rule 1 deletes nothing yet.")
+
     forms.fill("prefix0", "tmp/")
     forms.fill("days0", "7")
     forms.fill("uploadDays0", "2")
@@ -150,10 +153,12 @@ def test_rules_that_delete_say_before_what_they_would(page, s3, bucket):
     page.sees("now nothing, within 30 days 1 object (2.0 KiB). For example tmp/<i>old</i>.")
     forms.save()
     page.sees("Objects whose names begin with tmp/ are deleted after 7 days.")
+
     [first, second] = s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"]
     assert (first["Filter"], first["Expiration"]) == ({"Prefix": "tmp/"}, {"Days": 7})
     assert first["AbortIncompleteMultipartUpload"] == {"DaysAfterInitiation": 2}
     assert second == tagged
+
     forms.open("lifecycle")
     page.click("Remove rule 1")
     forms.save()
@@ -172,6 +177,7 @@ def test_saving_a_form_changes_only_what_a_person_changed(page, s3, bucket):
         "BucketKeyEnabled": True,
     }
     s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration={"Rules": [default]})
+
     forms = Settings(page, bucket)
     forms.open("lifecycle")
     page.click("Remove rule 1")
@@ -179,6 +185,7 @@ def test_saving_a_form_changes_only_what_a_person_changed(page, s3, bucket):
     forms.open("lifecycle")
     forms.save()
     assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == rules
+
     forms.open("encryption")
     forms.save()
     assert s3.get_bucket_encryption(Bucket=bucket)["ServerSideEncryptionConfiguration"][
@@ -208,6 +215,7 @@ def test_saving_a_form_asks_if_others_changed_the_setting_meanwhile(page, s3, bu
     page.click("Save")
     page.sees("This setting has changed since you opened it.")
     assert rules() == [2]
+
     page.click("Load the new state")
     wait_until(
         "one rule",
@@ -215,10 +223,12 @@ def test_saving_a_form_asks_if_others_changed_the_setting_meanwhile(page, s3, bu
         WAIT_S,
     )
     assert page.find("[name=days0]").get_property("value") == "2"
+
     forms.fill("days0", "3")
     change(4)
     page.click("Save")
     page.sees("This setting has changed since you opened it.")
+
     # Whoever saves anyway knows of one change, not of the next.
     change(5)
     page.click("Save anyway")
@@ -238,6 +248,7 @@ def test_every_form_sees_changes_of_others(page, s3, bucket):
         Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
     )
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+
     arn = f"arn:aws:s3:::{bucket}"
     policy = {
         "Statement": {
@@ -255,6 +266,7 @@ def test_every_form_sees_changes_of_others(page, s3, bucket):
         "BlockPublicPolicy": True,
         "RestrictPublicBuckets": True,
     }
+
     changes = {
         "bucket": {
             "lock": lambda: s3.put_object_lock_configuration(
@@ -285,6 +297,7 @@ def test_every_form_sees_changes_of_others(page, s3, bucket):
             ),
         },
     }
+
     forms = Settings(page, bucket)
     for kind, settings in changes.items():
         page.open(f"{kind}?bucket={bucket}")
@@ -336,6 +349,7 @@ def test_requests_are_written_into_a_bucket(page, s3, bucket):
     forms.fill("prefix", "all/")
     page.click("Save")
     page.sees("The target bucket for logging does not exist")
+
     s3.create_bucket(Bucket=target)
     reading = {
         "Effect": "Allow",
@@ -350,6 +364,7 @@ def test_requests_are_written_into_a_bucket(page, s3, bucket):
         statement["Effect"]
         for statement in json.loads(s3.get_bucket_policy(Bucket=target)["Policy"])["Statement"]
     ] == ["Allow"] * 2
+
     s3.list_objects_v2(Bucket=bucket)
     wait_until("a log", logs, WAIT_S)
     page.click(f"{target}/all/")
@@ -455,12 +470,14 @@ def test_a_folder_is_opened_to_everybody(page, server, s3, bucket):
         s3.put_object(Bucket=bucket, Key=key, Body=b"")
     forms = Settings(page, bucket, "access")
     page.sees("Only root may use it.")
+
     forms.open("policy")
     page.find("input[name=answer]").send_keys("public/")
     page.click("Add")
     page.sees("Anyone may read objects under public/.")
     page.click("Save")
     page.sees("Access Denied")
+
     page.click("Allow a public policy")
     page.sees("Blocked in part")
     forms.save()
@@ -468,6 +485,7 @@ def test_a_folder_is_opened_to_everybody(page, server, s3, bucket):
         "everybody to read", lambda: can_read(f"{server.endpoint}/{bucket}/public/a"), WAIT_S
     )
     assert not can_read(f"{server.endpoint}/{bucket}/b")
+
     page.open(f"access?bucket={bucket}")
     page.sees("Anyone may read objects under public/.")
     assert page.errors() == []
@@ -485,6 +503,7 @@ def test_mistakes_in_a_policy_are_shown_where_they_are(page, s3, bucket):
     write('{\n"Statement": [\n}')
     page.sees("Line 3")
     page.sees("This is not JSON")
+
     statement = {
         "Effect": "Allow",
         "Principal": {"AWS": "nobody-here"},
@@ -493,6 +512,7 @@ def test_mistakes_in_a_policy_are_shown_where_they_are(page, s3, bucket):
     write('{"Statement":\n' + json.dumps({**statement, "Action": "s3:GetObjekt"}) + "}")
     page.sees("Line 2")
     page.sees("There is no action s3:GetObjekt.")
+
     write('{"Statement":\n' + json.dumps({**statement, "Action": "s3:GetObject"}) + "}")
     page.sees("nobody-here may read objects.")
     # Only the server knows its users.
@@ -508,6 +528,7 @@ def test_the_server_knows_all_actions_that_are_offered(page, s3, bucket):
     options = page.browser.find_elements("css selector", "datalist option")
     actions = [option.get_property("value") for option in options]
     assert len(actions) > 70
+
     arn = f"arn:aws:s3:::{bucket}"
     statement = {
         "Effect": "Allow",
@@ -557,6 +578,7 @@ def test_rules_full_of_markup_are_shown_and_never_run(page, s3, bucket):
     s3.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Statement": statement}))
     cors = [{"ID": markup, "AllowedOrigins": [markup], "AllowedMethods": ["GET"]}]
     s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": cors})
+
     page.sign_in()
     for address in ("access?setting=policy&", "access?", "bucket?setting=cors&"):
         page.open(f"{address}bucket={bucket}")
@@ -582,10 +604,12 @@ def test_a_snippet_works_as_it_stands(
     if program != "python" and shutil.which(program) is None:
         assert "CI" not in os.environ, f"{program} is missing"
         pytest.skip(f"{program} is not installed")
+
     (tmp_path / "README.md").write_bytes(b"read me")
     (tmp_path / "folder").mkdir()
     (tmp_path / "folder/a.txt").write_bytes(b"a")
     s3.put_object(Bucket=bucket, Key="seen", Body=b"")
+
     page.sign_in()
     page.open(f"bucket?bucket={bucket}")
     page.find("[aria-label=Program]")
@@ -593,6 +617,7 @@ def test_a_snippet_works_as_it_stands(
     snippet = page.find(".copy textarea").get_property("value")
     assert ROOT_SECRET_KEY not in snippet and "..." in snippet
     snippet = snippet.replace("...", ROOT_SECRET_KEY)
+
     # Nothing of the tests' own settings may help.
     environment = {
         name: value for name, value in client_environment.items() if not name.startswith("AWS_")

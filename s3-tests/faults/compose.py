@@ -95,7 +95,8 @@ def run(*words, check=True, **options):
         return subprocess.CompletedProcess(words, 127, "", str(error))
     if check and outcome.returncode != 0:
         raise SystemExit(
-            f"{' '.join(map(str, words))}: exit {outcome.returncode}\n{outcome.stdout[-2000:]}\n{outcome.stderr[-4000:]}"
+            f"{' '.join(map(str, words))}: exit {outcome.returncode}\n{outcome.stdout[-2000:]}\n"
+            f"{outcome.stderr[-4000:]}"
         )
     return outcome
 
@@ -116,16 +117,19 @@ def need_programs():
     for program in ("docker", "aws", "tar"):
         if shutil.which(program) is None:
             raise SystemExit(
-                f"{program} is needed: apt-get install docker.io docker-compose debootstrap, or another way"
+                f"{program} is needed: apt-get install docker.io docker-compose debootstrap, "
+                "or another way"
             )
     if run("docker", "info", check=False).returncode != 0:
         if shutil.which("dockerd") is None:
             raise SystemExit(
-                "no docker engine answers, and there is no dockerd to start: apt-get install docker.io"
+                "no docker engine answers, and there is no dockerd to start: "
+                "apt-get install docker.io"
             )
         if os.geteuid() != 0:
             raise SystemExit(
-                "no docker engine answers, and only root can start one: start dockerd, or run this as root"
+                "no docker engine answers, and only root can start one: start dockerd, "
+                "or run this as root"
             )
 
 
@@ -153,6 +157,7 @@ class Engine:
                     stdout=out,
                     stderr=out,
                 )
+
             try:
                 wait_until("a docker engine", ENGINE_DEADLINE_S, self.lacks)
             except BaseException:
@@ -165,7 +170,8 @@ class Engine:
     def lacks(self):
         if self.process is not None and self.process.poll() is not None:
             raise SystemExit(
-                f"dockerd ended with {self.process.returncode}; is this machine allowed to run containers?"
+                f"dockerd ended with {self.process.returncode}; "
+                "is this machine allowed to run containers?"
             )
         info = run("docker", "info", check=False)
         return info.returncode != 0 and info.stderr
@@ -310,6 +316,7 @@ def gather(tree, files, total):
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(source, target)
             count, held = count + 1, held + source.stat().st_size
+
     dice = random.Random(1)
     while count < files or held < total:
         length = dice.choice([0, 10, 5000, 300_000, 9 << 20] if held < total else [0, 10, 5000])
@@ -384,7 +391,8 @@ def kill_in_turn(cluster, services, syncs):
         cluster.wait_whole()
         syncs.check()
         say(
-            f"killed {service}: whole again after {time.monotonic() - killed:.1f} s, {len(syncs.prefixes)} syncs done"
+            f"killed {service}: whole again after {time.monotonic() - killed:.1f} s, "
+            f"{len(syncs.prefixes)} syncs done"
         )
 
 
@@ -401,8 +409,10 @@ def check_files():
         for source in [word for word in words[1:-1] if not word.startswith("--")]:
             if not run("git", "ls-files", "--", source, cwd=ROOT).stdout:
                 raise SystemExit(
-                    f"Dockerfile:{number}: a checkout has no {source}, and the older builder builds every stage"
+                    f"Dockerfile:{number}: a checkout has no {source}, "
+                    "and the older builder builds every stage"
                 )
+
     for number, line in enumerate((ROOT / "docker-compose.yml").read_text().splitlines(), 1):
         if not line.strip().startswith("ports:"):
             continue
@@ -445,6 +455,7 @@ def test(arguments, directory):
     need_programs()
     tree = directory / "tree"
     say(f"gather a tree: {gather(tree, arguments.files, arguments.megabytes << 20)}")
+
     with Engine(directory) as engine:
         say(f"base image: {engine.base_image()}")
         build_image(arguments, directory)
@@ -455,18 +466,22 @@ def test(arguments, directory):
                 cluster.wait_ready(service)
             cluster.wait_whole()
             say("up")
+
             credentials = cluster.credentials()
             aws = {
                 service: Aws(directory, s3, credentials) for service, (s3, _) in GATEWAYS.items()
             }
             aws["gateway1"].do("mb", f"s3://{BUCKET}")
+
             for through, services in KILLED.items():
                 syncs = Syncs(aws[through], tree, through)
                 kill_in_turn(cluster, services, syncs)
                 prefixes = syncs.finish()
                 say(
-                    f"{len(prefixes)} syncs through {through} without an error while {len(services)} containers were killed in turn"
+                    f"{len(prefixes)} syncs through {through} without an error while "
+                    f"{len(services)} containers were killed in turn"
                 )
+
                 for prefix in prefixes:
                     aws[OTHER[through]].do(
                         "sync", f"s3://{BUCKET}/{prefix}", directory / "got", "--only-show-errors"
@@ -474,8 +489,10 @@ def test(arguments, directory):
                     told = compare(tree, directory / "got")
                     shutil.rmtree(directory / "got")
                 say(
-                    f"downloaded through {OTHER[through]}: {told} in each of {len(prefixes)} prefixes"
+                    f"downloaded through {OTHER[through]}: "
+                    f"{told} in each of {len(prefixes)} prefixes"
                 )
+
             everything = [
                 cluster.container(service) for services in KILLED.values() for service in services
             ]
@@ -519,6 +536,7 @@ def main():
     )
     parser.add_argument("--deadline", type=int, default=900, metavar="SECONDS")
     arguments = parser.parse_args()
+
     stop_at(arguments.deadline)
     directory = (arguments.dir or pathlib.Path(tempfile.mkdtemp(prefix="compose-test-"))).resolve()
     directory.mkdir(parents=True, exist_ok=True)

@@ -93,10 +93,12 @@ def work(s3, bucket, model):
         key = f"key-{number % 12}"
         body = pattern(sizes[number % len(sizes)] + number, seed=number)
         model.change(key, body, lambda: s3.put_object(Bucket=bucket, Key=key, Body=body))
+
         if number % 3 == 2:
             model.change(key, ABSENT, lambda: s3.delete_object(Bucket=bucket, Key=key))
         if number % 8 == 5:
             multipart(s3, bucket, model, f"multi-{number % 3}", number)
+
         if number % 5 == 4:
             source = f"key-{(number - 1) % 12}"
             held = model.before(source)
@@ -148,6 +150,7 @@ def test_a_death_at_this_step_loses_nothing(make_server, step):
         assert not model.possible, "an acknowledged bucket is gone"
         s3.create_bucket(Bucket="crash")
     model.check(s3, "crash")
+
     # The server accepts further writes, and they survive another restart.
     for number in range(3):
         body = pattern(50_000, seed=1000 + number)
@@ -156,6 +159,7 @@ def test_a_death_at_this_step_loses_nothing(make_server, step):
             body,
             lambda: s3.put_object(Bucket="crash", Key=f"after-{number}", Body=body),
         )
+
     server.kill()
     server.start()
     model.check(client_of(server), "crash")

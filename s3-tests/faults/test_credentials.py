@@ -194,6 +194,7 @@ def test_no_answer_or_log_repeats_credentials(server):
     ]
     names.append("x-amz-copy-source-server-side-encryption-customer-key")
     answers = {name: raw.request("GET", "/box/k", [(name, SECRET)], signer=wrong) for name in names}
+
     link = Signer().presign("GET", "/box/k", "localhost")
     requests = {
         "a password": ("/box/k", [("Authorization", f"Basic {SECRET}")]),
@@ -207,6 +208,7 @@ def test_no_answer_or_log_repeats_credentials(server):
         "a key in the query of SigV2": (f"{link_v2(wrong)}&{SSE_KEY}={SECRET}", []),
     }
     answers |= {what: send(server.address, "GET", *request) for what, request in requests.items()}
+
     answers["a bad key"] = raw.request(
         "PUT", "/box/k", [(SSE_KEY, SECRET), (SSE_KEY.replace("key", "algorithm"), "AES256")]
     )

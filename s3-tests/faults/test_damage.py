@@ -38,15 +38,18 @@ def test_a_damaged_block_without_another_copy_is_critical_and_names_its_key(make
     s3 = with_keys(server, "well", "hurt")
     for path, at in places_of(server, pattern(100_000, seed=1)[:64]):
         flip(path, at)
+
     assert read_outcome(s3, "hurt") is None
     problem = wait_until("the key's name in the status", lambda: critical(server, "box/hurt"))
     assert "box/well" not in problem["what"]
     assert not any("replaced by itself" in problem["action"] for problem in problems(server))
+
     # It is still reported after a restart, before the key is read again.
     server.stop()
     server.start()
     wait_until("the same after a restart", lambda: critical(server, "box/hurt"))
     assert "hurt" in admin(server, "damage")
+
     client_of(server).delete_object(Bucket="box", Key="hurt")
     wait_until("all is well once the key is deleted", lambda: is_well(server))
     server.stop()
@@ -56,6 +59,7 @@ def test_a_damaged_entry_of_a_key_is_critical_and_can_be_deleted(make_server):
     server = make_server(SMALL_SIZES).start()
     with_keys(server, "well", "hurt")
     server.stop()
+
     # The ETag is stored only in the key's row.
     etag = hashlib.md5(pattern(100_000, seed=1)).digest()
     state = (server.data / "om" / "state.redb").read_bytes()
@@ -63,6 +67,7 @@ def test_a_damaged_entry_of_a_key_is_critical_and_can_be_deleted(make_server):
     assert places, "the key's row is not found"
     for at in places:
         flip(server.data / "om" / "state.redb", at)
+
     server.start()
     s3 = client_of(server)
     # The damage is found without a request for the key.
@@ -80,6 +85,7 @@ def test_a_damaged_entry_of_a_key_is_critical_and_can_be_deleted(make_server):
     assert body_of(s3, "box", "well") == pattern(100_000, seed=0)
     s3.put_object(Bucket="box", Key="hurt", Body=b"again")
     assert keys_of(s3, "box") == ["hurt", "well"] and body_of(s3, "box", "hurt") == b"again"
+
     wait_until("all is well", lambda: is_well(server))
     # The space of the lost key is freed, and the metadata can be backed up again.
     wait_until(
@@ -95,12 +101,14 @@ def test_keys_whose_data_is_gone_after_a_restore_are_critical(make_server):
     s3 = with_keys(server, *names)
     om, scm = server.directory / "om.backup", server.directory / "scm.backup"
     admin(server, "om", "backup", str(om))
+
     gone = names[:12]
     for name in gone:
         s3.delete_object(Bucket="box", Key=name)
     last = pattern(100_000, seed=11)[:64]
     wait_until("the blocks of the deleted keys are gone", lambda: not list(places_of(server, last)))
     admin(server, "scm", "backup", str(scm))
+
     server.stop()
     for service in ("om", "scm"):
         (server.data / service).rename(server.directory / f"old-{service}")
@@ -120,6 +128,7 @@ def test_keys_whose_data_is_gone_after_a_restore_are_critical(make_server):
         text=True,
     )
     assert restored.returncode == 0, restored.stderr
+
     server.start()
     # The lost keys are found without being read.
     wait_until(
@@ -127,6 +136,7 @@ def test_keys_whose_data_is_gone_after_a_restore_are_critical(make_server):
     )
     listed = admin(server, "damage")
     assert all(name in listed for name in gone) and "key12" not in listed
+
     s3 = client_of(server)
     assert keys_of(s3, "box") == names
     for name in gone:

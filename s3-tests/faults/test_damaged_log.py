@@ -95,12 +95,14 @@ def test_what_a_killed_server_loses_is_named_and_the_rest_comes_back(make_server
     s3 = client_of(server)
     assert keys_of(s3, "box") == [name_of(number) for number in range(hurt)]
     check_keys(s3, range(hurt))
+
     # The blocks of lost keys are still on the disk, so their ids must not be used again.
     for number in range(KEYS):
         s3.put_object(Bucket="box", Key=name_of(number), Body=pattern(2000, seed=number))
     server.kill()
     server.start()
     check_keys(client_of(server), range(KEYS))
+
     assert "nothing to salvage" not in salvage(server).stdout, "a server that runs is left alone"
     server.stop()
     assert "nothing to salvage" in salvage(server).stdout
@@ -135,15 +137,18 @@ def test_keys_outlive_the_log_of_containers_that_were_closed(make_server, tmp_pa
     server.start()
     wait_until("the end of OM's lease", lambda: "leases end: " in server.log())
     server.stop()
+
     # The lease's row is removed at the next comparison with SCM.
     server.start()
     client_of(server).put_object(Bucket="box", Key="more", Body=b"more")
     server.stop()
+
     shutil.rmtree(server.data / "scm")
     (tmp_path / "scm").rename(server.data / "scm")
     log = newest_log(server, "scm")
     flip(log, log.read_bytes().index(b"GrantLease"))
     assert is_refused(server)
+
     done = salvage(server, "--yes")
     assert done.returncode == 0, done
     server.start()

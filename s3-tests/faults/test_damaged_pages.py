@@ -66,6 +66,7 @@ def killed(tmp_path_factory):
         f"dir{number % 7}/{number:04}-{'n' * (number % 90)}": pattern(number * 7, seed=number)
         for number in range(420)
     }
+
     try:
         server.start()
         client_of(server).create_bucket(Bucket="box")
@@ -133,6 +134,7 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
         what = f"case {case} of {name}: " + damage(
             server.data / name, random.Random(f"{name} {case}")
         )
+
         failed = count_failed(server, bodies) if server.launch_and_see() else None
         # The process may be about to end.
         wait_until("the server to be ready or to end", server._ready_or_dead)
@@ -148,6 +150,7 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
                 f"{what}: it ended, and started again\n{server.log()[-3000:]}"
             )
             outcome = "refused after an end"
+
         log = strip_colours(server.log())
         if outcome.startswith("refused"):
             assert server.process.returncode == UNUSABLE, (
@@ -167,6 +170,7 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
         elif "made again from the containers" in log:
             outcome = "all right, index made again"
         assert "panicked" not in log, f"{what}\n{log[-3000:]}"
+
         outcomes[outcome] += 1
         server.end()
         shutil.rmtree(server.directory)

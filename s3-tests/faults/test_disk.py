@@ -52,6 +52,7 @@ def test_a_full_disk_refuses_writes_and_recovers(make_server, tmp_path):
         server = make_server(sizes, directory=disk / "server").start()
         s3 = client_of(server)
         s3.create_bucket(Bucket="box")
+
         stored, refused = {}, None
         for number in range(400):
             body = pattern(4 * MIB, seed=number)
@@ -61,6 +62,7 @@ def test_a_full_disk_refuses_writes_and_recovers(make_server, tmp_path):
                 refused = error.response
                 break
             stored[f"{number}"] = body
+
         assert refused is not None, "the disk never filled"
         assert refused["ResponseMetadata"]["HTTPStatusCode"] == 503, refused
         assert refused["Error"]["Message"], "the message says why"
@@ -177,6 +179,7 @@ def test_a_server_starts_on_a_full_disk(make_server, tmp_path, end):
         bodies = {f"{number:02}": pattern(MIB, seed=number) for number in range(24)}
         for key, body in bodies.items():
             s3.put_object(Bucket="box", Key=key, Body=body)
+
         getattr(server, end)()
         fill_up(disk)
         for _ in range(2):
@@ -185,6 +188,7 @@ def test_a_server_starts_on_a_full_disk(make_server, tmp_path, end):
             assert keys_of(s3, "box") == sorted(bodies)
             for key, body in bodies.items():
                 assert body_of(s3, "box", key) == body
+
             free = shutil.disk_usage(disk).free
             for key in list(bodies)[:10]:
                 s3.delete_object(Bucket="box", Key=key)
@@ -202,6 +206,7 @@ def test_lifecycle_rules_free_space_on_a_full_disk(make_server, tmp_path):
         server.log_path, server.out_path = tmp_path / "server.log", tmp_path / "server.out"
         server.start()
         s3 = client_of(server)
+
         pause = [binary(), "admin", *server.operated_by(), "lifecycle"]
         subprocess.run([*pause, "pause"], check=True)
         deleted, moved = (
@@ -219,6 +224,7 @@ def test_lifecycle_rules_free_space_on_a_full_disk(make_server, tmp_path):
             s3.put_bucket_lifecycle_configuration(
                 Bucket=bucket, LifecycleConfiguration={"Rules": [rule]}
             )
+
         fill_up(disk)
         subprocess.run([*pause, "resume"], check=True)
         wait_until("the last object to expire", lambda: keys_of(s3, "removed") == [])
@@ -234,6 +240,7 @@ def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(
         # A refusal that takes longer would look like a server that hangs.
         s3 = client_of(server, read_timeout=10)
         s3.create_bucket(Bucket="box")
+
         body, stored, refusals = pattern(50 * MIB), [], []
         for number in range(20):
             try:
@@ -243,15 +250,18 @@ def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(
                 refusals.append(error.response["Error"])
             if len(refusals) == 5:
                 break
+
         assert len(stored) >= 3 and len(refusals) == 5
         for refusal in refusals:
             assert (
                 refusal["Code"] == "ServiceUnavailable" and "disks are full" in refusal["Message"]
             ), refusal
+
         full = wait_until(
             "status says so", lambda: [p for p in problems(server) if p["severity"] == "critical"]
         )
         assert "full" in full[0]["what"] and "delete keys" in full[0]["action"], full
+
         for key in stored:
             s3.delete_object(Bucket="box", Key=key)
         actions = [problem["action"] for problem in problems(server)]
@@ -302,6 +312,7 @@ def test_a_flipped_byte_is_never_given(make_server, offset, restart):
     body, other = pattern(200_000, seed=77), pattern(200_000, seed=78)
     s3.put_object(Bucket="box", Key="hurt", Body=body)
     s3.put_object(Bucket="box", Key="well", Body=other)
+
     window = body[offset : offset + 64] if offset + 64 <= len(body) else body[-64:]
     places = list(places_of(server, window))
     assert places, "the object's bytes stand nowhere on the disk"
@@ -312,6 +323,7 @@ def test_a_flipped_byte_is_never_given(make_server, offset, restart):
     if restart:
         server.start()
         s3 = client_of(server)
+
     assert read_outcome(s3, "hurt") is None
     assert read_outcome(s3, "well") == other
     # A range without damage may be served, but only with the right bytes.

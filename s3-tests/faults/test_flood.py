@@ -81,6 +81,7 @@ def test_a_flood_from_one_address_is_not_noticed_at_others(make_server):
     client_of(server).create_bucket(Bucket="slow")
     client_of(server, ALT_ACCESS_KEY, ALT_SECRET_KEY).create_bucket(Bucket="fast")
     quiet, before = times_of_a_user(server, QUIET_S), server.resident_bytes()
+
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with (
         open_files(hard),
@@ -90,6 +91,7 @@ def test_a_flood_from_one_address_is_not_noticed_at_others(make_server):
         flooded, during = times_of_a_user(server, FLOOD_S), server.resident_bytes()
         kept = strangers.end()
         assert uploads.end() == [200] * UPLOADS
+
     ratio = p99(flooded) / p99(quiet)
     print(
         f"p99 {p99(quiet) * 1000:.1f} ms quiet, {p99(flooded) * 1000:.1f} ms flooded: {ratio:.2f}; "
@@ -97,6 +99,7 @@ def test_a_flood_from_one_address_is_not_noticed_at_others(make_server):
         f"{before >> 20}, {during >> 20}, {server.resident_bytes() >> 20} MiB"
     )
     assert ratio < RATIO_MAX
+
     is_small = lambda: server.resident_bytes() < before + KEPT_BYTES_MAX
     wait_until("memory of the flood to be given back", is_small, deadline_s=90)
     server.stop()

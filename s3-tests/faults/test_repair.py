@@ -108,6 +108,7 @@ def damage_until_noticed(cluster, nodes, key, elsewhere=None, others=2):
             if elsewhere and other is not node
         ][:others]
         places.append(place_of(cluster, node, key))
+
         for place in places:
             flip(*place)
         assert body_of(client_of(cluster), "box", key) == BODIES[key]

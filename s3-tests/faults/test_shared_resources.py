@@ -168,7 +168,8 @@ def test_all_attacks_at_once(attacked):
         events = running.events()
 
     print(
-        f"{len(times)} requests: median {statistics.median(times):.3f} s, slowest {max(times):.3f} s"
+        f"{len(times)} requests: median {statistics.median(times):.3f} s, "
+        f"slowest {max(times):.3f} s"
     )
     print(f"peak resident memory: {peak_mib(attacked)} MiB")
     print(json.dumps(events, indent=1, sort_keys=True))

@@ -18,8 +18,10 @@ def browser(tmp_path):
             "chromium is missing: install the system's packages chromium and chromium-driver"
         )
         pytest.skip(
-            "chromium is not installed; it comes from the system's packages chromium and chromium-driver"
+            "chromium is not installed; it comes from the system's packages chromium and "
+            "chromium-driver"
         )
+
     options = webdriver.ChromeOptions()
     options.binary_location = chromium
     # Its sandbox does not work for root, nor in most containers. It sees only pages of this test.
@@ -32,6 +34,7 @@ def browser(tmp_path):
     ):
         options.add_argument(f"--{word}")
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+
     browser = webdriver.Chrome(options, webdriver.ChromeService(driver))
     browser.set_page_load_timeout(WAIT_S)
     browser.set_script_timeout(WAIT_S)

@@ -181,10 +181,12 @@ class Cluster(Server):
             "FERROZONE_ROOT_PASSWORD": servers.ROOT_SECRET_KEY,
             **(environment or {}),
         }
+
         roles = roles or ["meta"] * METAS + ["datanode"] * DATANODES + ["gateway"] * GATEWAYS
         self.nodes = [Node(role, port) for role, port in zip(roles, free_ports(len(roles)))]
         self.init()
         self.configure(merged(default_config(), config or {}))
+
         gateways = self.of_role("gateway")
         gateway = gateways[worker_number() % len(gateways)]
         self.endpoint, self.admin = f"http://{gateway.s3}", f"http://{gateway.admin}"
@@ -308,7 +310,8 @@ class Cluster(Server):
             for node in nodes:
                 code = node.process.wait(40)
                 assert code == 0, (
-                    f"{node.name} ({node.role}) ended with {code} after SIGTERM:\n{self.log()[-3000:]}"
+                    f"{node.name} ({node.role}) ended with {code} after SIGTERM:\n"
+                    f"{self.log()[-3000:]}"
                 )
 
     def end(self):

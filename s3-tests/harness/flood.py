@@ -91,12 +91,14 @@ def uploads(address, source, count, length, rate, bucket):
         made.append(Connection(address, source))
         made[-1].send(head_bytes("PUT", target, Signer().headers("PUT", target, headers, UNSIGNED)))
     print("ready", flush=True)
+
     sent, begun = 0, time.monotonic()
     for now in turns():
         due = min(int((now - begun) * rate), length - 1)
         for connection in made:
             connection.send(bytes(due - sent))
         sent = due
+
     statuses = []
     for connection in made:
         connection.send(bytes(length - sent))

@@ -99,6 +99,7 @@ class Connection:
             head = self.read_head()
         if head is None:
             return None
+
         status, headers = head
         if method == "HEAD" or status in (204, 304):
             return Response(status, headers, b"")

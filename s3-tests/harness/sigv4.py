@@ -90,6 +90,7 @@ class Signer:
             headers.append(("x-amz-date", amz_date(self.when)))
         if "x-amz-content-sha256" not in given and payload_hash is not None:
             headers.append(("x-amz-content-sha256", payload_hash))
+
         leave_out = {
             "content-length",
             "transfer-encoding",
@@ -99,9 +100,13 @@ class Signer:
             *unsigned,
         }
         names = sorted({name.lower() for name, _ in headers} - leave_out)
+
         signature = self.signature(method, target, headers, names, payload_hash or UNSIGNED)
         credential = f"{self.access_key}/{self.scope}"
-        value = f"AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders={';'.join(names)}, Signature={signature}"
+        value = (
+            f"AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders={';'.join(names)}, "
+            f"Signature={signature}"
+        )
         return headers + [("Authorization", value)]
 
     def presign(self, method, path, host, expires=300, query="", headers=()):

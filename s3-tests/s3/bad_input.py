@@ -655,7 +655,9 @@ DOCUMENTS = [
         "lock for more days than a number holds",
         configure(
             "object-lock",
-            b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention><Mode>GOVERNANCE</Mode><Days>99999999999999999999</Days></DefaultRetention></Rule></ObjectLockConfiguration>",
+            b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule>"
+            b"<DefaultRetention><Mode>GOVERNANCE</Mode><Days>99999999999999999999</Days>"
+            b"</DefaultRetention></Rule></ObjectLockConfiguration>",
         ),
         [MALFORMED_XML, (400, "InvalidRetentionPeriod")],
     ),
@@ -663,7 +665,8 @@ DOCUMENTS = [
         "lock without versions",
         configure(
             "object-lock",
-            b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>",
+            b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>"
+            b"</ObjectLockConfiguration>",
         ),
         [(409, "InvalidBucketState")],
     ),
@@ -683,7 +686,8 @@ DOCUMENTS = [
         "retention without a lock",
         of_key(
             "retention",
-            b"<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>2100-01-01T00:00:00Z</RetainUntilDate></Retention>",
+            b"<Retention><Mode>GOVERNANCE</Mode>"
+            b"<RetainUntilDate>2100-01-01T00:00:00Z</RetainUntilDate></Retention>",
         ),
         NO_LOCK,
     ),

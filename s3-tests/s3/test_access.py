@@ -51,7 +51,10 @@ def upload_one_part(s3, bucket, **more):
     etag = s3.upload_part(Bucket=bucket, Key="k", UploadId=upload, PartNumber=1, Body=b"new")[
         "ETag"
     ]
-    body = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
+    body = (
+        f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+        "</CompleteMultipartUpload>"
+    )
     return f"/{bucket}/k?uploadId={upload}", body.encode()
 
 
@@ -144,6 +147,7 @@ def test_anonymous_callers_cannot_do_all_that_a_policy_allows(server, s3, bucket
     allow(s3, bucket, "s3:*")
     put(s3, bucket, "k", b"x")
     put(s3, bucket, "kms", b"x", ServerSideEncryption="aws:kms")
+
     for call, arguments in (
         (anonymous.put_bucket_acl, {"ACL": "public-read-write"}),
         (anonymous.put_object_acl, {"Key": "k", "ACL": "public-read"}),
@@ -158,6 +162,7 @@ def test_anonymous_callers_cannot_do_all_that_a_policy_allows(server, s3, bucket
         (anonymous.get_object, {"Key": "kms"}),
     ):
         assert refusal(call, Bucket=bucket, **arguments) == DENIED, arguments
+
     put(
         anonymous,
         bucket,

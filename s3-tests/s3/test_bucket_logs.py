@@ -21,7 +21,8 @@ from harness.waiting import wait_until
 FIELD = r'("[^"]*"|\[[^\]]*\]|[^ ]+)'
 LINE = re.compile(" ".join([FIELD] * 27))
 NAMES = (
-    "owner bucket time address requester id operation key uri status error sent size total turn referer agent version "
+    "owner bucket time address requester id operation key uri status error sent size total turn "
+    "referer agent version "
     "host_id signature cipher authentication host tls access_point acl region"
 ).split()
 
@@ -101,6 +102,7 @@ def test_requests_are_logged_in_the_format_of_aws(s3, alt, logged, target):
     assert [put[name] for name in told] == expected
     assert put["uri"].startswith(f'"PUT /{logged}/a%20b') and put["uri"].endswith(' HTTP/1.1"')
     assert re.fullmatch(r"\[\d\d/[A-Z][a-z]{2}/\d{4}:\d\d:\d\d:\d\d \+0000\]", put["time"])
+
     got, denied = sorted(
         logged_lines(s3, target, "REST.GET.OBJECT", 2), key=lambda line: line["status"]
     )
@@ -110,6 +112,7 @@ def test_requests_are_logged_in_the_format_of_aws(s3, alt, logged, target):
         "AccessDenied",
         True,
     )
+
     (copied,) = logged_lines(s3, target, "REST.COPY.OBJECT")
     (source,) = logged_lines(s3, target, "REST.COPY.OBJECT_GET")
     assert (copied["key"], source["key"], source["id"], source["uri"]) == (
@@ -118,11 +121,13 @@ def test_requests_are_logged_in_the_format_of_aws(s3, alt, logged, target):
         copied["id"],
         "-",
     )
+
     deleted = logged_lines(s3, target, "BATCH.DELETE.OBJECT", 2)
     assert sorted((line["key"], line["status"]) for line in deleted) == [
         ("copy", "204"),
         ("none", "204"),
     ]
+
     assert len(logged_lines(s3, target, "REST.POST.MULTI_OBJECT_DELETE")) == 1
     for key in keys_of(s3, target):
         assert re.fullmatch(r"log/\d{4}(-\d\d){5}-[0-9A-F]{16}", key)
@@ -134,12 +139,14 @@ def test_nobody_can_forge_a_line_or_find_a_secret(s3, raw, logged, target):
     s3.put_object(Bucket=logged, Key=key, Body=b"1")
     url = s3.generate_presigned_url("get_object", Params={"Bucket": logged, "Key": key})
     path = "/" + url.split("/", 3)[3]
+
     hostile = (
         b'GET %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: a" 200 "\\\xff\t- -\r\nReferer: %s\r\n\r\n'
     )
     exchange(raw.address, hostile % (path.encode(), raw.host.encode(), url.encode()), "GET")
     quoted = head_bytes("GET", f'/{logged}/"quoted"', [("Host", raw.host)])
     exchange(raw.address, quoted, "GET")
+
     found = logged_lines(s3, target, "REST.GET.OBJECT", 2)
     signed = next(line for line in found if line["authentication"] == "QueryString")
     assert signed["key"] == "x%22%20200%20-%20-%0Aforged%20line%20%5C%22%20%C3%A4"
@@ -231,6 +238,7 @@ def test_only_a_target_that_takes_logs_is_accepted(s3, alt, bucket, target):
     alt.create_bucket(Bucket=others)
     allow(alt, others)
     assert refused(name=others) == unfit
+
     user = s3.list_buckets()["Owner"]["ID"]
     grant = {"Grantee": {"Type": "CanonicalUser", "ID": user}, "Permission": "READ"}
     assert refused(TargetGrants=[grant]) == (400, "AccessControlListNotSupported")
@@ -238,11 +246,13 @@ def test_only_a_target_that_takes_logs_is_accepted(s3, alt, bucket, target):
         400,
         "MalformedXML",
     )
+
     rule = {"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "aws:kms"}}
     s3.put_bucket_encryption(Bucket=target, ServerSideEncryptionConfiguration={"Rules": [rule]})
     assert refused() == unfit
     s3.delete_bucket_encryption(Bucket=target)
     assert "LoggingEnabled" not in s3.get_bucket_logging(Bucket=bucket)
+
     by_day = {"PartitionedPrefix": {"PartitionDateSource": "EventTime"}}
     turn_on(s3, bucket, target, TargetObjectKeyFormat=by_day)
     enabled = s3.get_bucket_logging(Bucket=bucket)["LoggingEnabled"]
@@ -251,6 +261,7 @@ def test_only_a_target_that_takes_logs_is_accepted(s3, alt, bucket, target):
         "TargetPrefix": "log/",
         "TargetObjectKeyFormat": by_day,
     }
+
     s3.head_bucket(Bucket=bucket)
     logged_lines(s3, target, "REST.HEAD.BUCKET")
     folder = (
@@ -267,6 +278,7 @@ def test_only_buckets_that_the_policy_names_are_logged(s3, target):
     named, unnamed = fresh_name(), fresh_name()
     for bucket in (unnamed, named):
         s3.create_bucket(Bucket=bucket)
+
     allow(s3, target, principal="cloudtrail.amazonaws.com")
     turn_on(s3, unnamed, target)
     condition = {
@@ -275,6 +287,7 @@ def test_only_buckets_that_the_policy_names_are_logged(s3, target):
     }
     allow(s3, target, condition=condition)
     turn_on(s3, named, target)
+
     for _ in range(2):
         before = len(keys_of(s3, target))
         s3.head_bucket(Bucket=unnamed)
@@ -300,6 +313,7 @@ def test_logs_end_when_the_owner_or_the_policy_says_so(s3, logged, target):
     logged_lines(s3, target, "REST.HEAD.BUCKET")
     allow(s3, target, "other/*")
     s3.get_bucket_location(Bucket=logged)
+
     # Lines are refused in their order. A later one that arrives shows that the earlier one will
     # not.
     other = fresh_name()
@@ -310,6 +324,7 @@ def test_logs_end_when_the_owner_or_the_policy_says_so(s3, logged, target):
     logged_lines(s3, other, "REST.GET.LOCATION")
     s3.get_bucket_location(Bucket=target)
     logged_lines(s3, other, "REST.GET.LOCATION", 2)
+
     allow(s3, target)
     s3.put_bucket_logging(Bucket=logged, BucketLoggingStatus={})
     assert "LoggingEnabled" not in s3.get_bucket_logging(Bucket=logged)
@@ -337,6 +352,7 @@ def test_slow_uploads_of_a_user_do_not_hold_up_the_logs_of_others(make_server):
         allow(client, target)
     for client, name in logged:
         client.create_bucket(Bucket=name)
+
     raw, path, length = Raw(server.address), "/busy-0/slow", 1 << 20
     headers = [("Host", raw.host), ("Content-Length", str(length))]
     head = head_bytes(
@@ -344,6 +360,7 @@ def test_slow_uploads_of_a_user_do_not_hold_up_the_logs_of_others(make_server):
         path,
         Signer(ALT_ACCESS_KEY, ALT_SECRET_KEY).headers("PUT", path, headers, sha256(b"")),
     )
+
     with contextlib.ExitStack() as uploads:
         for _ in range(60):
             uploads.enter_context(Connection(server.address)).send(head + b"1")

@@ -118,6 +118,7 @@ def test_composite_is_the_checksum_of_checksums(s3, bucket, algorithm):
         Bucket=bucket, Key="k", UploadId=upload, MultipartUpload={"Parts": parts}
     )
     assert done[field(algorithm)] == composite(algorithm, bodies)
+
     head = s3.head_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED")
     assert (head[field(algorithm)], head["ChecksumType"]) == (
         composite(algorithm, bodies),
@@ -130,6 +131,7 @@ def test_composite_is_the_checksum_of_checksums(s3, bucket, algorithm):
         field(algorithm): composite(algorithm, bodies).removesuffix("-2"),
         "ChecksumType": "COMPOSITE",
     }
+
     # A copy is an object put whole: LocalStack recorded
     # test_complete_multipart_parts_checksum_composite.
     copied = s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{bucket}/k")["CopyObjectResult"]
@@ -220,6 +222,7 @@ def test_complete_speaks_of_the_checksums_its_upload_was_created_for(s3, bucket)
     parts = send_parts(s3, bucket, upload, "CRC32", [b"only"])
     bare = [{"PartNumber": 1, "ETag": parts[0]["ETag"]}]
     finish = dict(Bucket=bucket, Key="k", UploadId=upload)
+
     assert refusal(s3.complete_multipart_upload, **finish, MultipartUpload={"Parts": bare}) == (
         400,
         "InvalidRequest",
@@ -229,6 +232,7 @@ def test_complete_speaks_of_the_checksums_its_upload_was_created_for(s3, bucket)
         400,
         "BadDigest",
     )
+
     finish["MultipartUpload"] = {"Parts": parts}
     assert refusal(s3.complete_multipart_upload, **finish, ChecksumType="FULL_OBJECT") == (
         400,

@@ -28,6 +28,7 @@ def test_a_preflight_is_answered_by_the_rules(raw, s3, bucket):
     assert ask(raw, f"/{bucket}/k", *wanted).code == "AccessForbidden"
     s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": RULES})
     assert s3.get_bucket_cors(Bucket=bucket)["CORSRules"] == RULES
+
     answer = ask(raw, f"/{bucket}/k", *wanted, ("Access-Control-Request-Headers", "X-Amz-Date"))
     allowed = {
         name: value for name, value in answer.headers.items() if name.startswith("access-control-")
@@ -43,6 +44,7 @@ def test_a_preflight_is_answered_by_the_rules(raw, s3, bucket):
             "access-control-allow-credentials": "true",
         },
     )
+
     for query in (
         "uploads=",
         "partNumber=1&uploadId=u",
@@ -56,6 +58,7 @@ def test_a_preflight_is_answered_by_the_rules(raw, s3, bucket):
     ):
         assert ask(raw, f"/{bucket}/k", *refused).code == "AccessForbidden"
     assert ask(raw, f"/{bucket}/k").code == "BadRequest"
+
     s3.delete_bucket_cors(Bucket=bucket)
     assert ask(raw, f"/{bucket}/k", *wanted).code == "AccessForbidden"
 

@@ -134,10 +134,12 @@ def test_parts_of_different_sizes(s3, bucket, mode):
         assert shown(answer) == expected(mode)
     # boto3 does not show a client's key in the answer to the last request.
     assert shown(completed) == ({} if mode == "customer" else expected(mode))
+
     whole = b"".join(bodies)
     assert body_of(s3, bucket, "k", **read) == whole
     for number, body in enumerate(bodies, 1):
         assert body_of(s3, bucket, "k", PartNumber=number, **read) == body
+
     borders = list(itertools.accumulate(sizes))
     for border in borders[:-1]:
         for first, last in (
@@ -159,6 +161,7 @@ def test_copies_between_all_modes(s3, bucket, source, target):
     open_source = customer("a", "CopySource") if source == "customer" else {}
     # The copy of an encrypted object is never plain.
     copied_as = "cluster" if target == "plain" and source != "plain" else target
+
     for key, body in (("parts", b"".join(bodies)), ("one", bodies[1])):
         where = {"Bucket": bucket, "Key": key}
         copied = s3.copy_object(Bucket=bucket, Key="copy", CopySource=where, **write, **open_source)
@@ -213,6 +216,7 @@ def test_a_wrong_key_never_yields_bytes(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"secret", **customer("a"))
     s3.put_object(Bucket=bucket, Key="plain", Body=b"open")
     attributes = {"ObjectAttributes": ["ETag"]}
+
     for call, more in (
         (s3.get_object, {}),
         (s3.head_object, {}),
@@ -223,6 +227,7 @@ def test_a_wrong_key_never_yields_bytes(s3, bucket):
         assert refusal(call, **where, **customer("b"))[0] == 403
         call(**where, **customer("a"))
         assert refusal(call, **{**where, "Key": "plain"}, **customer("a"))[0] == 400
+
     copy = dict(Bucket=bucket, Key="copy", CopySource={"Bucket": bucket, "Key": "k"})
     assert refusal(s3.copy_object, **copy) == (400, "InvalidRequest")
     assert refusal(s3.copy_object, **copy, **customer("b", "CopySource")) == (403, "AccessDenied")
@@ -241,6 +246,7 @@ def test_incomplete_and_conflicting_headers_are_refused(s3, raw, bucket):
         "-customer-key": base64.b64encode(key.encode()).decode(),
         "-customer-key-md5": md5(key.encode()),
     }
+
     for change, code in (
         ({"-customer-algorithm": "KMS"}, "InvalidEncryptionAlgorithmError"),
         ({"-customer-algorithm": None}, "InvalidArgument"),
@@ -259,6 +265,7 @@ def test_incomplete_and_conflicting_headers_are_refused(s3, raw, bucket):
         answer = raw.request("PUT", f"/{bucket}/k", headers, b"x")
         assert (answer.status, answer.code) == (400, code), change
         assert complete["-customer-key"].encode() not in answer.body
+
     for headers in (
         {"": "AES192"},
         {"-aws-kms-key-id": "first"},
@@ -268,6 +275,7 @@ def test_incomplete_and_conflicting_headers_are_refused(s3, raw, bucket):
         answer = raw.request("PUT", f"/{bucket}/k", headers, b"x")
         assert (answer.status, answer.code) == (400, "InvalidArgument"), headers
     assert refusal(s3.head_object, Bucket=bucket, Key="k")[0] == 404
+
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     answer = raw.request("GET", f"/{bucket}/k", [(prefix, "AES256")])
     assert (answer.status, answer.code) == (400, "InvalidArgument")
@@ -283,6 +291,7 @@ def rule(algorithm, key=None, bucket_key=False):
 def test_the_buckets_default(s3, bucket):
     unset = (404, "ServerSideEncryptionConfigurationNotFoundError")
     assert refusal(s3.get_bucket_encryption, Bucket=bucket) == unset
+
     body = pattern(100_000)
     for default, mode in ((rule("AES256"), "cluster"), (rule("aws:kms", "first", True), "named")):
         s3.put_bucket_encryption(Bucket=bucket, ServerSideEncryptionConfiguration=default)
@@ -297,6 +306,7 @@ def test_the_buckets_default(s3, bucket):
         s3.put_object(Bucket=bucket, Key="k", Body=body, **customer("a"))
         assert refusal(s3.get_object, Bucket=bucket, Key="k") == (400, "InvalidRequest")
     assert got["BucketKeyEnabled"] is True
+
     s3.delete_bucket_encryption(Bucket=bucket)
     assert refusal(s3.get_bucket_encryption, Bucket=bucket) == unset
     assert shown(s3.put_object(Bucket=bucket, Key="k", Body=body)) == {}
@@ -347,6 +357,7 @@ def test_a_stolen_disk_shows_no_byte_of_an_encrypted_object(make_server):
     s3 = client_of(server)
     s3.create_bucket(Bucket="bucket")
     admin(server, "encryption-key", "create", "first")
+
     mark, key = b"the-plain-bytes-of-an-object!", b"k" * 32
     body = mark * 10_000
     s3.put_object(Bucket="bucket", Key="plain", Body=b"these bytes are found")
@@ -354,11 +365,13 @@ def test_a_stolen_disk_shows_no_byte_of_an_encrypted_object(make_server):
     for mode in ("customer", "cluster", "named"):
         s3.put_object(Bucket="bucket", Key=mode, Body=body, **modes[mode][0])
         s3.put_object(Bucket="bucket", Key=f"small-{mode}", Body=mark, **modes[mode][0])
+
     server.stop()
     files = [path for path in server.directory.rglob("*") if path.is_file()]
     contents = b"".join(path.read_bytes() for path in files)
     assert b"these bytes are found" in contents
     assert [secret for secret in forms(mark, key) if secret in contents] == []
+
     server.start()
     s3 = client_of(server)
     for mode in ("customer", "cluster", "named"):
@@ -375,6 +388,7 @@ def test_stolen_backups_and_logs_show_no_secret(make_server, tmp_path):
         s3.create_bucket(Bucket=bucket)
     allow(s3, "logs")
     turn_on(s3, "shop", "logs")
+
     mark, key = b"the-plain-bytes-of-an-object!", b"k" * 32
     modes = {**MODES, "customer": (customer("k"), customer("k"))}
     for mode in ("customer", "cluster", "named"):
@@ -383,6 +397,7 @@ def test_stolen_backups_and_logs_show_no_secret(make_server, tmp_path):
             s3.put_object(Bucket="shop", Key=f"object-{mode}", Body=body, **write)
             assert body_of(s3, "shop", f"object-{mode}", **read) == body
         upload(s3, "shop", f"parts-{mode}", [mark], mode)
+
     in_url = urllib.parse.urlencode(
         {"x-amz-server-side-encryption-customer-key": base64.b64encode(key)}
     )
@@ -390,6 +405,7 @@ def test_stolen_backups_and_logs_show_no_secret(make_server, tmp_path):
     s3.copy_object(
         Bucket="shop", Key="copy", CopySource="shop/object-customer", **customer("k", "CopySource")
     )
+
     for service in ("om", "scm"):
         admin(server, service, "backup", str(backups / service))
     server.stop()
@@ -421,6 +437,7 @@ def test_another_cluster_key_loses_nothing(make_server):
     s3.create_bucket(Bucket="bucket")
     write = dict(Bucket="bucket", Key="k", Body=b"kept", ServerSideEncryption="AES256")
     s3.put_object(**write)
+
     server.stop()
     kept = server.data / "cluster.json"
     os.rename(kept, server.directory / "kept.json")
@@ -429,6 +446,7 @@ def test_another_cluster_key_loses_nothing(make_server):
     assert refusal(s3.get_object, Bucket="bucket", Key="k") == (503, "ServiceUnavailable")
     assert "encryption-key list" in error_of(s3.put_object, **write)["Error"]["Message"]
     assert "another cluster key" in admin(server, "encryption-key", "list")
+
     server.stop()
     os.rename(server.directory / "kept.json", kept)
     server.start()

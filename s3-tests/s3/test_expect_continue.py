@@ -61,6 +61,7 @@ def test_a_refusal_needs_no_body(raw, server, s3, bucket, name, status):
             head = expecting(
                 raw, f"/{bucket}/k", [("x-amz-server-side-encryption", "aws:kms:dsse")]
             )
+
     with Connection(server.address) as connection:
         connection.send(head)
         first, _ = connection.read_head()

@@ -134,11 +134,13 @@ def test_a_new_certificate_is_taken_without_a_restart_and_a_broken_one_is_not(se
     # This client stays connected.
     before = client_of(server, one.ca)
     before.create_bucket(Bucket="box")
+
     key.write_bytes(other.key.read_bytes())
     certificate.write_bytes(other.certificate.read_bytes())
     wait_until("the new certificate", lambda: is_trusted(server, other.ca))
     assert not is_trusted(server, one.ca)
     client_of(server, other.ca).put_object(Bucket="box", Key="after", Body=b"x")
+
     # With an incomplete file the server keeps the old certificate and logs the problem.
     certificate.write_bytes(one.certificate.read_bytes()[:100])
     wait_until("a word in the log", lambda: "certificate" in server.log())

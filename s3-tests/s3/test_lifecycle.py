@@ -82,6 +82,7 @@ def test_rules_come_back_as_they_were_written(s3, bucket):
         "NoSuchLifecycleConfiguration",
     )
     s3.delete_bucket_lifecycle(Bucket=bucket)
+
     midnight = datetime.datetime(2031, 1, 1, tzinfo=datetime.timezone.utc)
     tags = [{"Key": "a", "Value": "1"}, {"Key": "b", "Value": ""}]
     rules = [
@@ -122,12 +123,14 @@ def test_rules_come_back_as_they_were_written(s3, bucket):
             ],
         ),
     ]
+
     set_rules(s3, bucket, *rules)
     assert get_rules(s3, bucket) == rules
     set_rules(s3, bucket, {"Prefix": "", "Status": "Enabled", "Expiration": {"Days": 1}})
     assert len(get_rules(s3, bucket)) == 1 and get_rules(s3, bucket)[0]["ID"], (
         "a rule without an id gets one"
     )
+
     s3.delete_bucket_lifecycle(Bucket=bucket)
     assert refusal(s3.get_bucket_lifecycle_configuration, Bucket=bucket) == (
         404,
@@ -239,6 +242,7 @@ def test_answers_tell_when_an_object_expires(s3, versioned):
         expire(7, ID="a b", Filter={"Prefix": "t"}),
         expire(3, ID="tag", Filter={"Tag": {"Key": "k", "Value": "v"}}),
     )
+
     head = s3.head_object(Bucket=versioned, Key="t1")
     date, name = re.fullmatch(r'expiry-date="(.+)", rule-id="(.+)"', head["Expiration"]).groups()
     date = datetime.datetime.strptime(date, "%a, %d %b %Y %H:%M:%S GMT").replace(
@@ -246,6 +250,7 @@ def test_answers_tell_when_an_object_expires(s3, versioned):
     )
     assert name == "a%20b" and date.time() == datetime.time(0)
     assert datetime.timedelta(days=7) < date - head["LastModified"] <= datetime.timedelta(days=8)
+
     written = put(s3, versioned, "t2", b"x", Tagging="k=v")
     assert 'rule-id="tag"' in written["Expiration"], "the earlier rule counts"
     copied = s3.copy_object(
@@ -253,6 +258,7 @@ def test_answers_tell_when_an_object_expires(s3, versioned):
     )
     assert 'rule-id="tag"' in copied["Expiration"]
     assert s3.get_object(Bucket=versioned, Key="t2")["Expiration"] == written["Expiration"]
+
     upload = {
         "Bucket": versioned,
         "Key": "t4",
@@ -279,6 +285,7 @@ def test_only_what_a_rule_names_expires(hasty):
     put(s3, bucket, "tagged", b"1", Tagging="k=v&l=w")
     put(s3, bucket, "tagged-otherwise", b"1", Tagging="k=w")
     put(s3, bucket, "large", bytes(2000))
+
     past = datetime.datetime(2015, 1, 1, tzinfo=datetime.timezone.utc)
     future = datetime.datetime(2100, 1, 1, tzinfo=datetime.timezone.utc)
     set_rules(
@@ -290,6 +297,7 @@ def test_only_what_a_rule_names_expires(hasty):
         rule(ID="4", Expiration={"Date": future}),
         expire(1, ID="5", Status="Disabled"),
     )
+
     kept = ["keep", "tagged-otherwise", "tmp"]
     wait_until("the objects to expire", lambda: keys_of(s3, bucket) == kept)
     # A later object proves that the worker has been here again.
@@ -302,6 +310,7 @@ def test_a_versioned_object_is_hidden_and_its_versions_are_kept_by_number(hasty)
     s3, bucket = make_bucket(hasty, "Enabled")
     for body in (b"1", b"2", b"3", b"4"):
         put(s3, bucket, "k", body)
+
     set_rules(
         s3,
         bucket,
@@ -310,6 +319,7 @@ def test_a_versioned_object_is_hidden_and_its_versions_are_kept_by_number(hasty)
     wait_until(
         "the oldest version to go", lambda: versions_of(s3, bucket) == (etags(b"4", b"3", b"2"), 0)
     )
+
     set_rules(
         s3,
         bucket,
@@ -317,6 +327,7 @@ def test_a_versioned_object_is_hidden_and_its_versions_are_kept_by_number(hasty)
     )
     wait_until("the object to be hidden", lambda: versions_of(s3, bucket) == (etags(b"4"), 1))
     assert refusal(s3.get_object, Bucket=bucket, Key="k") == (404, "NoSuchKey")
+
     set_rules(
         s3,
         bucket,
@@ -387,6 +398,7 @@ def test_versions_move_to_other_storage_classes_and_stay_the_same(hasty):
     counts = lambda: json.loads(operate(hasty, "--json", "lifecycle", "status"))["removed"]
     moved = lambda: (counts().get("moved", 0), counts().get("moved_bytes", 0))
     number, size = moved()
+
     set_rules(
         s3,
         bucket,
@@ -407,6 +419,7 @@ def test_versions_move_to_other_storage_classes_and_stay_the_same(hasty):
         "GLACIER_IR",
         "STANDARD",
     ]
+
     after = s3.get_object(Bucket=bucket, Key="k")
     assert after["StorageClass"] == "GLACIER_IR" and after["Body"].read() == body
     for field in ("ETag", "LastModified", "VersionId", "Metadata"):
@@ -484,6 +497,7 @@ def test_operators_see_what_rules_would_remove_and_what_they_removed(hasty, tmp_
     for number in range(5):
         put(s3, bucket, f"tmp/{number}", bytes(1000))
     put(s3, bucket, "keep", b"x")
+
     file = tmp_path / "rules.json"
     cold = rule(
         ID="cold",
@@ -501,6 +515,7 @@ def test_operators_see_what_rules_would_remove_and_what_they_removed(hasty, tmp_
             }
         )
     )
+
     preview = json.loads(
         operate(hasty, "--json", "lifecycle", "preview", bucket, "--rules", str(file))
     )
@@ -513,6 +528,7 @@ def test_operators_see_what_rules_would_remove_and_what_they_removed(hasty, tmp_
     }
     assert len(keys_of(s3, bucket)) == 6, "a preview changes nothing"
     assert "soon" in operate(hasty, "lifecycle", "preview", bucket, "--rules", str(file))
+
     removed = lambda: json.loads(operate(hasty, "--json", "lifecycle", "status"))["removed"][
         "objects"
     ]

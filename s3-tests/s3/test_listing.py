@@ -163,6 +163,7 @@ def test_random_trees_agree_with_the_model(s3):
         keys = {"".join(dice.choices(alphabet, k=dice.randint(1, 6))) for _ in range(60)}
         for key in keys:
             s3.put_object(Bucket=bucket, Key=key, Body=b"")
+
         for _ in range(25):
             prefix = "".join(dice.choices(alphabet, k=dice.randint(0, 2)))
             delimiter = dice.choice(["", "/", "a", "ab", "\x02", "é"])

@@ -170,6 +170,7 @@ def test_uploads_are_listed_by_key_then_age(s3, bucket):
     page = s3.list_multipart_uploads(Bucket=bucket)
     assert [(entry["Key"], entry["UploadId"]) for entry in page["Uploads"]] == expected
     assert all(entry["Initiated"] and entry["Owner"]["ID"] for entry in page["Uploads"])
+
     seen, marker = [], {}
     while True:
         page = s3.list_multipart_uploads(Bucket=bucket, MaxUploads=2, **marker)
@@ -178,6 +179,7 @@ def test_uploads_are_listed_by_key_then_age(s3, bucket):
             break
         marker = {"KeyMarker": page["NextKeyMarker"], "UploadIdMarker": page["NextUploadIdMarker"]}
     assert seen == expected
+
     assert (page["NextKeyMarker"], page["NextUploadIdMarker"]) == expected[-1], (
         "on the last page too"
     )

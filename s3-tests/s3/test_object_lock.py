@@ -76,6 +76,7 @@ def test_nothing_deletes_a_locked_version(s3, locked, name):
     s3.delete_object(**where)
     put(s3, locked, "k", b"new")
     assert "Errors" not in s3.delete_objects(Bucket=locked, Delete={"Objects": [{"Key": "k"}]})
+
     for bypass in ({}, {"BypassGovernanceRetention": True}):
         if bypass and name == "governance":
             continue
@@ -86,6 +87,7 @@ def test_nothing_deletes_a_locked_version(s3, locked, name):
         message = "Access Denied because object protected by object lock."
         assert answer["Errors"] == [{**named, "Code": "AccessDenied", "Message": message}]
         assert [entry["Key"] for entry in answer["Deleted"]] == ["other"]
+
     assert refusal(set_versioning, s3, locked, "Suspended") == (409, "InvalidBucketState")
     assert refusal(s3.delete_bucket, Bucket=locked) == (409, "BucketNotEmpty")
     assert body_of(s3, locked, "k", VersionId=version) == b"kept"
@@ -141,6 +143,7 @@ def test_who_may_change_a_retention(s3, locked, old, new, is_allowed):
 
     put(s3, locked, "k", b"x")
     change(old)
+
     if is_allowed == "always":
         change(new)
     else:
@@ -150,6 +153,7 @@ def test_who_may_change_a_retention(s3, locked, old, new, is_allowed):
     if is_allowed == "never":
         assert refusal(change, new, BypassGovernanceRetention=True) == DENIED
         new = old
+
     mode, until, _ = lock_of(s3, locked)
     assert {"Mode": mode, "RetainUntilDate": until} == (
         retention(new) or {"Mode": None, "RetainUntilDate": None}
@@ -199,10 +203,12 @@ def test_a_lock_needs_versions_and_keeps_them(s3, bucket):
     assert refusal(configure, s3, bucket, lock) == (409, "InvalidBucketState")
     set_versioning(s3, bucket, "Suspended")
     assert refusal(configure, s3, bucket, lock) == (409, "InvalidBucketState")
+
     set_versioning(s3, bucket, "Enabled")
     configure(s3, bucket, lock)
     assert refusal(set_versioning, s3, bucket, "Suspended") == (409, "InvalidBucketState")
     set_versioning(s3, bucket, "Enabled")
+
     # Versions from before the lock can be locked too.
     s3.put_object_legal_hold(Bucket=bucket, Key="k", VersionId="null", LegalHold=HOLD)
     put(s3, bucket, "k", b"after")
@@ -230,6 +236,7 @@ def test_the_configuration_is_that_of_the_last_valid_request(s3, locked):
             s3.get_object_lock_configuration(Bucket=locked)["ObjectLockConfiguration"]
             == configuration
         )
+
     for wrong in (
         {},
         {"ObjectLockEnabled": "Disabled"},
@@ -350,11 +357,13 @@ def test_a_lock_that_ended_in_a_jump_of_the_clock_holds_until_an_operator_confir
     wait_until("the end of the lock", lambda: after() > lock["ObjectLockRetainUntilDate"])
     assert not has_warned()
     server.stop()
+
     # The server last ran a day ago, or so it seems: the clock was set forward while it was off.
     clock = server.data / "om" / "clock"
     good_ms, ahead_ms, _ = map(int, clock.read_text().split())
     assert ahead_ms == 0
     clock.write_text(f"{good_ms - 24 * 3600 * 1000} 0\n")
+
     for end in (server.kill, server.stop):
         server.start()
         s3 = client_of(server)
@@ -363,12 +372,14 @@ def test_a_lock_that_ended_in_a_jump_of_the_clock_holds_until_an_operator_confir
         put(s3, "box", "new", b"new")
         assert has_warned()
         end()
+
     server.start()
     s3 = client_of(server)
     s3.delete_object(Bucket="box", Key="k", VersionId=free)
     assert str(after().year) in admin(server, "om", "confirm-time")
     assert not has_warned()
     s3.delete_object(Bucket="box", Key="k", VersionId=version)
+
     server.stop()
     server.start()
     assert not has_warned()

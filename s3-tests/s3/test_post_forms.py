@@ -20,7 +20,8 @@ def form(fields, file=b"hello", file_name="a.txt", more=b""):
         for name, value in fields
     ]
     parts.append(
-        f'--{BOUNDARY}\r\nContent-Disposition: form-data; name="file"; filename="{file_name}"\r\n\r\n'
+        f'--{BOUNDARY}\r\nContent-Disposition: form-data; name="file"; filename="{file_name}"\r\n'
+        "\r\n"
     )
     return "".join(parts).encode() + file + f"\r\n--{BOUNDARY}".encode() + more + b"--\r\n"
 

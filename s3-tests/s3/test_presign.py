@@ -31,15 +31,18 @@ def test_presigned_by_boto3(server, raw, s3, bucket, version):
     )
     assert ("X-Amz-Signature" in put) == (version == "s3v4")
     assert fetch(raw, "PUT", target_of(put), b"hello").status == 200
+
     get = signer.generate_presigned_url(
         "get_object", Params={"Bucket": bucket, "Key": "a b+ü"}, ExpiresIn=60
     )
     answer = fetch(raw, "GET", target_of(get))
     assert (answer.status, answer.body) == (200, b"hello")
+
     listing = signer.generate_presigned_url(
         "list_objects_v2", Params={"Bucket": bucket, "Prefix": "a "}, ExpiresIn=60
     )
     assert b"<KeyCount>1</KeyCount>" in fetch(raw, "GET", target_of(listing)).body
+
     delete = signer.generate_presigned_url(
         "delete_object", Params={"Bucket": bucket, "Key": "a b+ü"}, ExpiresIn=60
     )
@@ -104,6 +107,7 @@ def test_a_changed_url_is_refused(raw, s3, bucket, what):
     s3.put_object(Bucket=bucket, Key="k", Body=b"hidden bytes")
     s3.put_object(Bucket=bucket, Key="other", Body=b"hidden bytes")
     target, method, head = Signer().presign("GET", f"/{bucket}/k", raw.host), "GET", []
+
     match what:
         case "method":
             method = "DELETE"
@@ -121,6 +125,7 @@ def test_a_changed_url_is_refused(raw, s3, bucket, what):
             target = target.replace("ROOTACCESSKEY", "ROOTACCESSKEX")
         case "algorithm":
             target = target.replace("AWS4-HMAC-SHA256", "AWS4-HMAC-SHA1")
+
     answer = fetch(raw, method, target, headers=head)
     assert answer.status in (400, 403) and b"hidden" not in answer.body, answer
     assert body_of(s3, bucket, "k") == b"hidden bytes"

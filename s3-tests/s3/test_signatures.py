@@ -96,7 +96,8 @@ def test_a_proxy_may_drop_a_signed_length_of_zero(raw, bucket, payload):
         signed = [("content-length", length), *kept]
         names = [name for name, _ in signed]
         authorization = (
-            f"AWS4-HMAC-SHA256 Credential={signer.access_key}/{signer.scope}, SignedHeaders={';'.join(names)}, "
+            f"AWS4-HMAC-SHA256 Credential={signer.access_key}/{signer.scope}, "
+            f"SignedHeaders={';'.join(names)}, "
             f"Signature={signer.signature(method, path, signed, names, payload)}"
         )
         return raw.send(

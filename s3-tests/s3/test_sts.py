@@ -65,6 +65,7 @@ def test_a_signature_counts_only_for_its_service(raw, bucket):
     assert raw.request("POST", "/", body=FORM, signer=sts).status == 200
     answer = raw.request("POST", "/", body=FORM)
     assert (answer.status, b"belongs to &quot;sts&quot;" in answer.body) == (400, True), answer
+
     for method, target in [
         ("GET", "/"),
         ("PUT", f"/{bucket}/key"),
@@ -73,6 +74,7 @@ def test_a_signature_counts_only_for_its_service(raw, bucket):
     ]:
         answer = raw.request(method, target, signer=sts)
         assert (answer.status, answer.code) == (400, "AuthorizationHeaderMalformed"), answer
+
     # Only the name of the service is changed, so the rest of the signature fits.
     for service, other, method, target in [("sts", "s3", "GET", "/"), ("s3", "sts", "POST", "/")]:
         headers = raw.signed(method, target, signer=Signer(service=service))

@@ -63,6 +63,7 @@ def vault(port):
         stand_in.shutdown()
         stand_in.server_close()
         return
+
     words = [
         "server",
         "-dev",
@@ -103,6 +104,7 @@ def test_named_keys_are_in_vault(make_server, tmp_path):
     server.start()
     s3 = client_of(server)
     s3.create_bucket(Bucket="vault")
+
     with vault(port):
         assert (
             s3.put_object(Bucket="vault", Key="k", Body=b"secret", **KMS)["SSEKMSKeyId"]
@@ -123,9 +125,11 @@ def test_named_keys_are_in_vault(make_server, tmp_path):
             400,
             "KMS.NotFoundException",
         )
+
         token_file.write_text("expired")
         assert refusal(s3.get_object, Bucket="vault", Key="k")[0] == 503
         token_file.write_text(TOKEN)
+
     # While Vault is away, nothing is lost and all else works.
     assert refusal(s3.get_object, Bucket="vault", Key="copy")[0] == 503
     assert refusal(s3.put_object, Bucket="vault", Key="k", Body=b"new", **KMS)[0] == 503

@@ -86,8 +86,10 @@ def test_the_answer_about_a_delete_marker_names_it(s3, versioned):
             ]
             assert (headers["x-amz-delete-marker"], headers["x-amz-version-id"]) == ("true", marker)
         assert headers["allow"] == "DELETE" and "last-modified" in headers
+
     error = error_of(s3.get_object, Bucket=versioned, Key="k", VersionId=marker)["Error"]
     assert (error["Method"], error["ResourceType"]) == ("GET", "DeleteMarker")
+
     s3.delete_object(Bucket=versioned, Key="k", VersionId=version)
     gone = error_of(s3.get_object, Bucket=versioned, Key="k", VersionId=version)
     assert (gone["Error"]["Key"], gone["Error"]["VersionId"]) == ("k", version)
@@ -253,6 +255,7 @@ def test_a_copy_reads_any_version(s3, versioned):
         assert copied["CopySourceVersionId"] == version
         assert body_of(s3, versioned, "copy", VersionId=copied["VersionId"]) == body
         assert s3.upload_part_copy(**source(**named), **part)["CopySourceVersionId"] == version
+
     marker = s3.delete_object(Bucket=versioned, Key="k")["VersionId"]
     s3.delete_object(Bucket=versioned, Key="k", VersionId=old)
     for call, more in ((s3.copy_object, {}), (s3.upload_part_copy, part)):
@@ -337,6 +340,7 @@ def tree(s3):
     """
     bucket = fresh_name()
     s3.create_bucket(Bucket=bucket)
+
     history = {}
     for status, steps in (
         (None, "a a/1 b"),
@@ -355,6 +359,7 @@ def tree(s3):
             # A new version `null` takes the place of the old one.
             older = [entry for entry in history.get(key, []) if entry[0] != version]
             history[key] = [(version, kind), *older]
+
     entries = []
     for key in sorted(history, key=str.encode):
         entries += [(key, *version, number == 0) for number, version in enumerate(history[key])]
@@ -385,6 +390,7 @@ def pages(raw, bucket, query):
             {"versions": "", **query, **markers}, safe="", quote_via=urllib.parse.quote
         )
         root = raw.request("GET", f"/{bucket}?{words}").xml()
+
         entries = []
         for element in root:
             kind = element.tag.rpartition("}")[2]
@@ -399,6 +405,7 @@ def pages(raw, bucket, query):
         # their order.
         entries.sort(key=lambda entry: entry[0].encode())
         yield entries
+
         if root.findtext("{*}IsTruncated") == "false":
             return
         names = {"key-marker": "NextKeyMarker", "version-id-marker": "NextVersionIdMarker"}

@@ -69,6 +69,7 @@ def test_docker_registry(needs, environment, bucket, tmp_path):
     storage = {"s3": {**place, "secure": False, "chunksize": 5 << 20}, "delete": {"enabled": True}}
     settings = {"version": 0.1, "storage": storage, "http": {"addr": f"127.0.0.1:{port}"}}
     (tmp_path / "registry.yml").write_text(json.dumps(settings))
+
     with open(tmp_path / "registry.log", "wb") as log:
         process = subprocess.Popen(
             ["docker-registry", "serve", "registry.yml"],
@@ -77,9 +78,11 @@ def test_docker_registry(needs, environment, bucket, tmp_path):
             stdout=log,
             stderr=log,
         )
+
     try:
         registry = Registry(port)
         wait_until("the registry", registry.is_ready)
+
         layer, config = registry.push(FILES["big.bin"]), registry.push(b"{}")
         kind = "application/vnd.docker.distribution.manifest.v2+json"
         layer["mediaType"], config["mediaType"] = (
@@ -88,6 +91,7 @@ def test_docker_registry(needs, environment, bucket, tmp_path):
         )
         manifest = {"schemaVersion": 2, "mediaType": kind, "config": config, "layers": [layer]}
         registry.call("PUT", "/v2/image/manifests/latest", json.dumps(manifest).encode(), kind)
+
         assert json.loads(registry.call("GET", "/v2/image/tags/list")[1])["tags"] == ["latest"]
         assert registry.call("GET", f"/v2/image/blobs/{layer['digest']}")[1] == FILES["big.bin"]
         registry.call("DELETE", f"/v2/image/blobs/{layer['digest']}")
@@ -102,12 +106,17 @@ def test_s3fs_fuse(needs, environment, s3, bucket, tmp_path):
     needs("s3fs", "s3fs")
     if not os.access("/dev/fuse", os.W_OK):
         pytest.skip("this user may not mount: /dev/fuse cannot be opened")
+
     mount, keys = tmp_path / "mount", tmp_path / "keys"
     mount.mkdir()
     keys.write_text(f"{environment['AWS_ACCESS_KEY_ID']}:{environment['AWS_SECRET_ACCESS_KEY']}")
     keys.chmod(0o600)
-    options = f"passwd_file={keys},url={environment['AWS_ENDPOINT_URL']},use_path_request_style,endpoint={environment['AWS_REGION']}"
+    options = (
+        f"passwd_file={keys},url={environment['AWS_ENDPOINT_URL']},use_path_request_style,"
+        f"endpoint={environment['AWS_REGION']}"
+    )
     run(environment, "s3fs", bucket, str(mount), "-o", options)
+
     try:
         tree(mount, FILES)
         assert read_tree(mount) == FILES
@@ -119,6 +128,7 @@ def test_s3fs_fuse(needs, environment, s3, bucket, tmp_path):
         (mount / "empty").unlink()
     finally:
         run(environment, "fusermount3", "-u", str(mount))
+
     assert keys_of(s3, bucket) == ["big.bin", "deeper/", "deeper/ü b+%.txt"]
     changed = s3.get_object(Bucket=bucket, Key="big.bin", Range=f"bytes={7 << 20}-{(7 << 20) + 5}")
     assert changed["Body"].read() == b"middle"

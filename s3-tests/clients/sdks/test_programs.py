@@ -45,10 +45,12 @@ def test_mc(program, environment, tmp_path):
     ]
     program("mc", "alias", "set", "fz", *keys)
     program("mc", "mb", "--with-lock", bucket)
+
     program("mc", "mirror", source, f"{bucket}/tree")
     program("mc", "mirror", f"{bucket}/tree", target)
     assert read_tree(target) == FILES
     assert program("mc", "diff", source, f"{bucket}/tree") == ""
+
     # A pipe has no known length. Its parts have checksums, and the last request has the checksum of
     # those.
     program("mc", "pipe", f"{bucket}/piped", input="from a pipe")
@@ -57,10 +59,12 @@ def test_mc(program, environment, tmp_path):
     program("mc", "undo", f"{bucket}/piped")
     program("mc", "tag", "set", f"{bucket}/piped", "a=b c")
     assert "b c" in program("mc", "tag", "list", f"{bucket}/piped")
+
     program("mc", "legalhold", "set", f"{bucket}/piped")
     program("mc", "rm", "--versions", "--force", f"{bucket}/piped", expect=1)
     program("mc", "legalhold", "clear", f"{bucket}/piped")
     program("mc", "retention", "set", "--default", "governance", "5d", bucket)
+
     program("mc", "ilm", "rule", "add", "--expire-days", "3", bucket)
     program("mc", "rb", "--force", bucket)
 
@@ -153,7 +157,10 @@ def test_terraform_provider(from_conda, program, s3, tmp_path):
     """Reads every setting of a bucket at each run, and must then find nothing to change."""
     bucket = fresh_name()
     (tmp_path / "main.tf").write_text(BUCKET.replace("BUCKET", bucket))
-    mirror = f'provider_installation {{ filesystem_mirror {{ path = "{from_conda("terraform")}/plugins" }} }}'
+    mirror = (
+        f"provider_installation {{ filesystem_mirror {{ path = "
+        f'"{from_conda("terraform")}/plugins" }} }}'
+    )
     (tmp_path / ".tofurc").write_text(mirror)
     program("tofu", "init", "-input=false", cwd=tmp_path)
     program("tofu", "apply", "-auto-approve", cwd=tmp_path)
@@ -169,7 +176,10 @@ def test_litestream(program, environment, bucket, tmp_path):
         connection.execute("PRAGMA journal_mode = wal")
         connection.execute("CREATE TABLE numbers (n)")
         connection.executemany("INSERT INTO numbers VALUES (?)", [(n,) for n in range(1000)])
-    replica = f"type: s3, bucket: {bucket}, path: db, endpoint: '{environment['AWS_ENDPOINT_URL']}', force-path-style: true"
+    replica = (
+        f"type: s3, bucket: {bucket}, path: db, endpoint: '{environment['AWS_ENDPOINT_URL']}', "
+        "force-path-style: true"
+    )
     (tmp_path / "litestream.yml").write_text(f"dbs: [{{path: {database}, replica: {{{replica}}}}}]")
     config = ["-config", tmp_path / "litestream.yml"]
     program("litestream", "replicate", *config, "-once")

@@ -101,16 +101,19 @@ def test_obstore(environment, bucket):
         tags={"a": "b"},
     )
     assert store.get("d/a b+ü").attributes == {"Content-Type": "text/css", "colour": "green"}
+
     store.copy("d/big", "d/copy")
     store.rename("d/copy", "d/moved")
     names = [entry["path"] for entries in store.list("d/") for entry in entries]
     assert names == ["d/a b+ü", "d/big", "d/moved"]
+
     first = store.put("lock", b"1", mode="create")
     with pytest.raises(obstore.exceptions.AlreadyExistsError):
         store.put("lock", b"2", mode="create")
     store.put("lock", b"2", mode={"e_tag": first["e_tag"]})
     with pytest.raises(obstore.exceptions.PreconditionError):
         store.put("lock", b"3", mode={"e_tag": first["e_tag"]})
+
     with urllib.request.urlopen(
         obstore.sign(store, "GET", "lock", datetime.timedelta(minutes=1))
     ) as answer:
@@ -122,12 +125,14 @@ def test_obstore(environment, bucket):
 def test_opendal(bucket, server):
     opendal = pytest.importorskip("opendal")
     files = opendal.Operator("s3", bucket=bucket, endpoint=server.endpoint, root="/root")
+
     files.create_dir("d/")
     files.write("d/a b+ü", b"small")
     with files.open("d/big", "wb") as file:
         for at in range(0, len(BIG), 1 << 20):
             file.write(BIG[at : at + (1 << 20)])
     assert files.read("d/big") == BIG
+
     files.copy("d/big", "copy")
     assert sorted(entry.path for entry in files.list("", recursive=True)) == [
         "copy",
@@ -162,14 +167,19 @@ def test_duckdb(bucket, server, environment):
     [extension] = pathlib.Path(httpfs.__file__).parent.rglob("*.duckdb_extension")
     database = duckdb.connect()
     database.execute(f"LOAD '{extension}'")
-    keys = f"KEY_ID '{environment['AWS_ACCESS_KEY_ID']}', SECRET '{environment['AWS_SECRET_ACCESS_KEY']}'"
+    keys = (
+        f"KEY_ID '{environment['AWS_ACCESS_KEY_ID']}', "
+        f"SECRET '{environment['AWS_SECRET_ACCESS_KEY']}'"
+    )
     address = server.endpoint.removeprefix("http://")
     database.execute(
         f"CREATE SECRET (TYPE s3, ENDPOINT '{address}', URL_STYLE 'path', USE_SSL false, {keys})"
     )
+
     numbers = f"SELECT range AS n, range % 4 AS part FROM range({ROWS})"
     database.execute(f"COPY ({numbers}) TO 's3://{bucket}/a b+ü.parquet'")
     database.execute(f"COPY ({numbers}) TO 's3://{bucket}/set' (FORMAT parquet, PARTITION_BY part)")
+
     for files, condition, count in (
         ("a b+ü.parquet", "n > 9", ROWS - 10),
         ("set/*/*.parquet", "part = 2", ROWS // 4),
@@ -241,11 +251,13 @@ def test_django_storages(bucket):
     files = pytest.importorskip("django.core.files.base")
     storages = pytest.importorskip("storages.backends.s3")
     storage = storages.S3Storage(bucket_name=bucket, location="media", file_overwrite=False)
+
     names = [storage.save("a b/ü.txt", files.ContentFile(body)) for body in (b"first", b"second")]
     assert storage.open(names[0]).read() == b"first" and names[0] != names[1]
     assert sorted(storage.listdir("a b")[1]) == sorted(name.removeprefix("a b/") for name in names)
     with urllib.request.urlopen(storage.url(names[1])) as answer:
         assert answer.read() == b"second"
+
     with storage.open("big", "wb") as file:
         file.write(BIG)
     assert storage.size("big") == len(BIG)
@@ -291,9 +303,11 @@ def test_s4cmd(environment, bucket, s3, tmp_path):
         "S3_ACCESS_KEY": environment["AWS_ACCESS_KEY_ID"],
         "S3_SECRET_KEY": environment["AWS_SECRET_ACCESS_KEY"],
     }
+
     run({**environment, **keys}, *s4cmd, "dsync", "-r", str(source), f"s3://{bucket}/tree")
     run({**environment, **keys}, *s4cmd, "dsync", "-r", f"s3://{bucket}/tree", str(target))
     assert read_tree(target) == read_tree(source)
     assert body_of(s3, bucket, "tree/big") == BIG
+
     run({**environment, **keys}, *s4cmd, "del", "-r", f"s3://{bucket}/tree")
     assert keys_of(s3, bucket) == ["other"]

@@ -58,21 +58,21 @@ def doctor(client_environment, tmp_path):
 
 
 @pytest.fixture
-def instead(tmp_path):
+def preload(tmp_path):
     """Makes an environment in which a program calls this C code instead of the C library's function
     of the same name.
     """
     if not shutil.which("cc"):
         pytest.skip("there is no C compiler")
 
-    def instead(code):
+    def preload(code):
         (tmp_path / "instead.c").write_text(code)
         subprocess.run(
             ["cc", "-shared", "-fPIC", "-o", "instead.so", "instead.c"], cwd=tmp_path, check=True
         )
         return {"LD_PRELOAD": str(tmp_path / "instead.so")}
 
-    return instead
+    return preload
 
 
 def node(*peers, more=""):
@@ -165,8 +165,8 @@ def test_directories_that_cannot_hold_data(doctor, tmp_path):
             assert "in memory" in doctor("--data-dir", directory)["disk of om.dir"]
 
 
-def test_a_slow_disk(doctor, instead, tmp_path):
-    slow = instead("#include <unistd.h>\nint fdatasync(int file) { return usleep(40000); }")
+def test_a_slow_disk(doctor, preload, tmp_path):
+    slow = preload("#include <unistd.h>\nint fdatasync(int file) { return usleep(40000); }")
     assert (
         "every write waits for one"
         in doctor("--data-dir", tmp_path / "data", environment=slow)["disk of om.dir"]
@@ -178,8 +178,8 @@ def test_one_disk_that_counts_as_two(doctor, tmp_path):
     assert "on the same disk" in found["disk of datanode.dirs"]
 
 
-def test_a_wrong_clock(doctor, server, instead):
-    late = instead(
+def test_a_wrong_clock(doctor, server, preload):
+    late = preload(
         "#define _GNU_SOURCE\n#include <sys/syscall.h>\n#include <time.h>\n#include <unistd.h>\n"
         "int clock_gettime(clockid_t clock, struct timespec *time) {\n"
         "  int code = syscall(SYS_clock_gettime, clock, time);\n"

@@ -22,7 +22,7 @@ def test_the_directory_of_another_store_is_refused_and_untouched(make_server, ma
     server = make_server()
     (server.data / marker).mkdir(parents=True)
     before = tree(server.data)
-    assert not server.launch_and_see() and server.process.returncode == 78
+    assert not server.try_start() and server.process.returncode == 78
     assert store in server.log() and "ferrozone mirror" in server.log()
     assert tree(server.data) == before
 
@@ -30,13 +30,13 @@ def test_the_directory_of_another_store_is_refused_and_untouched(make_server, ma
 def test_a_drive_of_minio_is_refused_as_a_disk(make_server, tmp_path):
     (tmp_path / "drive/.minio.sys").mkdir(parents=True)
     server = make_server({"datanode": {"dirs": [str(tmp_path / "drive")]}})
-    assert not server.launch_and_see() and "MinIO" in server.log()
+    assert not server.try_start() and "MinIO" in server.log()
 
 
 def test_a_range_of_drives_is_refused(make_server, tmp_path):
     server = make_server()
     server.data = tmp_path / "data{1...4}"
-    assert not server.launch_and_see() and "MinIO" in server.log() and not server.data.exists()
+    assert not server.try_start() and "MinIO" in server.log() and not server.data.exists()
 
 
 def test_a_store_that_exists_there_starts_with_a_warning(make_server):

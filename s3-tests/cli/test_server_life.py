@@ -146,7 +146,7 @@ def test_a_missing_directory_is_not_begun_anew(make_server, tmp_path):
         for is_there in (False, True):
             if is_there:
                 place.mkdir()
-            assert not server.launch_and_see(), f"started without {name}"
+            assert not server.try_start(), f"started without {name}"
             assert server.process.returncode == 78
             assert (
                 f"{place} is missing or empty" in server.log() and "mount that disk" in server.log()
@@ -171,7 +171,7 @@ def test_a_data_directory_is_not_begun_anew_beside_its_metadata(make_server, tmp
 
     server.data.rename(tmp_path / "aside")
     for _ in range(2):
-        assert not server.launch_and_see(), "started without the disk"
+        assert not server.try_start(), "started without the disk"
         assert server.process.returncode == 78
     assert "disk1 is missing or empty" in server.log()
     assert not (server.data / "cluster.json").exists()
@@ -331,7 +331,7 @@ def test_a_log_that_cannot_be_written_stops_nothing(make_server):
     server = make_server(environment={"RUST_LOG": "debug"})
     # Every write to /dev/full fails, as on a full disk.
     server.log_path = server.out_path = pathlib.Path("/dev/full")
-    assert server.launch_and_see(), "the server ended at its start"
+    assert server.try_start(), "the server ended at its start"
     s3 = client_of(server)
     s3.create_bucket(Bucket="box")
     s3.put_object(Bucket="box", Key="k", Body=b"kept")

@@ -110,23 +110,23 @@ class Run:
                 count, held = count + 1, held + path.stat().st_size
         real = count
 
-        dice = random.Random(1)
+        rng = random.Random(1)
         while count < files or held < total:
-            length = dice.choice([0, 10, 1000, 5000, 40_000, 300_000])
+            length = rng.choice([0, 10, 1000, 5000, 40_000, 300_000])
             if count >= files:
                 length = max(length, 4 << 20)
             target = self.tree / f"made/{count % 97}/file {count}.bin"
             target.parent.mkdir(parents=True, exist_ok=True)
-            target.write_bytes(dice.randbytes(length))
+            target.write_bytes(rng.randbytes(length))
             count, held = count + 1, held + length
         return f"{count} files ({real} of {source}), {held / (1 << 20):.0f} MiB"
 
     def make_big(self, length):
-        dice = random.Random(2)
+        rng = random.Random(2)
         with open(self.directory / "big", "wb") as file:
             while length > 0:
                 piece = min(length, 8 << 20)
-                file.write(dice.randbytes(piece))
+                file.write(rng.randbytes(piece))
                 length -= piece
 
     def sync_and_kill(self, files):

@@ -17,7 +17,9 @@ LOST = "<title>Lost?</title>"
 # The header makes the browser ask first whether it may send the request.
 READ = """
 const [url, done] = arguments;
-fetch(url, {headers: {"x-own": "1"}}).then(answer => answer.text()).then(done, () => done("hidden"));
+fetch(url, {headers: {"x-own": "1"}})
+    .then(answer => answer.text())
+    .then(done, () => done("hidden"));
 """
 
 

@@ -20,7 +20,8 @@ KEYS = int(os.environ.get("CONSOLE_KEYS", "2500"))
 # Scrolls as fast as a person can pull the bar, until all is shown. Returns the longest time between
 # two frames, in ms.
 SCROLL = """
-const [keys, done] = arguments, box = document.querySelector(".rows"), table = box.querySelector("table");
+const [keys, done] = arguments;
+const box = document.querySelector(".rows"), table = box.querySelector("table");
 let longest = 0, before = performance.now();
 const step = (now) => {
   longest = Math.max(longest, now - before);

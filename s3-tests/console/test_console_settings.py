@@ -127,7 +127,7 @@ def test_each_setting_has_a_form(page, s3, bucket):
     assert page.errors() == []
 
 
-def test_rules_that_delete_say_before_what_they_would(page, s3, bucket):
+def test_lifecycle_rules_show_a_preview(page, s3, bucket):
     tagged = {
         "ID": "tagged",
         "Status": "Enabled",
@@ -423,7 +423,7 @@ def test_a_refused_setting_keeps_its_form_and_says_why(page, s3, bucket):
     assert refusal(s3.get_bucket_tagging, Bucket=bucket)[1] == "NoSuchTagSet"
 
 
-def test_a_limit_is_set_and_holds(page, s3, bucket):
+def test_a_quota_is_set_and_holds(page, s3, bucket):
     forms = Settings(page, bucket)
     forms.open("limit")
     forms.fill("count", "1")

@@ -68,10 +68,10 @@ ENGINE_DEADLINE_S = 60
 ENGINE_END_S = 60
 # Maximum time to pull the base image. If the registry cannot be reached, the image is made here.
 PULL_DEADLINE_S = 60
-WHOLE_DEADLINE_S = 60
+HEALTHY_DEADLINE_S = 60
 # How long a killed container stays down: longer than a request may take, but too short for a
 # datanode to count as dead.
-AWAY_S = 2
+DOWNTIME_S = 2
 # Maximum number of log entries that a Raft member may be behind its leader and still count as up to
 # date.
 LAG_MAX = 2000
@@ -233,7 +233,7 @@ class Cluster:
             f"{service} ready", deadline_s, lambda: not self.is_ready(service) and "it is not"
         )
 
-    def wait_whole(self):
+    def wait_healthy(self):
         """Waits until the cluster's own status shows every node in service."""
         gateway = self.container("gateway1")
 
@@ -245,9 +245,9 @@ class Cluster:
             for service in GATEWAYS:
                 if not self.is_ready(service):
                     return f"{service} is not ready"
-            return lacks_of(json.loads(told.stdout))
+            return unhealthy_reason(json.loads(told.stdout))
 
-        wait_until("a whole cluster", WHOLE_DEADLINE_S, lacks)
+        wait_until("a whole cluster", HEALTHY_DEADLINE_S, lacks)
 
     def credentials(self):
         text = self.compose(
@@ -259,7 +259,7 @@ class Cluster:
         return self.compose("logs", "--no-color", "--tail", "60", check=False).stdout
 
 
-def lacks_of(status):
+def unhealthy_reason(status):
     """Returns what is missing according to the cluster's status, or nothing if the cluster is
     whole.
     """
@@ -269,10 +269,10 @@ def lacks_of(status):
             return f"{name} has no leader"
         for info in group["members"]:
             is_leader = info["member"]["raft_id"] == group["leader"]
-            is_level = (
+            is_caught_up = (
                 info["is_active"] and (info["match_index"] or 0) + LAG_MAX >= group["commit_index"]
             )
-            if not (is_leader or is_level):
+            if not (is_leader or is_caught_up):
                 return f"{name}: {info['member']['node']} is away or behind"
     silent = [one["node"] for one in status["datanodes"] if one["liveness"] != "live"]
     return silent and f"{silent} are not live"
@@ -317,12 +317,12 @@ def gather(tree, files, total):
             shutil.copyfile(source, target)
             count, held = count + 1, held + source.stat().st_size
 
-    dice = random.Random(1)
+    rng = random.Random(1)
     while count < files or held < total:
-        length = dice.choice([0, 10, 5000, 300_000, 9 << 20] if held < total else [0, 10, 5000])
+        length = rng.choice([0, 10, 5000, 300_000, 9 << 20] if held < total else [0, 10, 5000])
         target = tree / f"made/{count % 13}/file {count}.bin"
         target.parent.mkdir(parents=True, exist_ok=True)
-        target.write_bytes(dice.randbytes(length))
+        target.write_bytes(rng.randbytes(length))
         count, held = count + 1, held + length
     return f"{count} files, {held >> 20} MiB"
 
@@ -386,9 +386,9 @@ def kill_in_turn(cluster, services, syncs):
         killed = time.monotonic()
         run("docker", "kill", container)
         # This is the length of the outage. It does not wait for a condition.
-        time.sleep(AWAY_S)
+        time.sleep(DOWNTIME_S)
         run("docker", "start", container)
-        cluster.wait_whole()
+        cluster.wait_healthy()
         syncs.check()
         say(
             f"killed {service}: whole again after {time.monotonic() - killed:.1f} s, "
@@ -464,7 +464,7 @@ def test(arguments, directory):
             cluster.compose("up", "-d", "--no-build")
             for service in GATEWAYS:
                 cluster.wait_ready(service)
-            cluster.wait_whole()
+            cluster.wait_healthy()
             say("up")
 
             credentials = cluster.credentials()
@@ -500,7 +500,7 @@ def test(arguments, directory):
             run("docker", "start", *everything)
             for service in GATEWAYS:
                 cluster.wait_ready(service)
-            cluster.wait_whole()
+            cluster.wait_healthy()
             aws["gateway1"].do(
                 "sync", f"s3://{BUCKET}/{prefixes[0]}", directory / "got", "--only-show-errors"
             )

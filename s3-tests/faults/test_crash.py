@@ -134,7 +134,7 @@ def test_a_death_at_this_step_loses_nothing(make_server, step):
     sizes = merged(SMALL_SIZES, {"s3": {"body_memory": "32MiB"}})
     server = make_server(sizes)
     model = Model()
-    if server.launch_and_see({"FERROZONE_FAILPOINT": step}):
+    if server.try_start({"FERROZONE_FAILPOINT": step}):
         s3 = client_of(server)
         with pytest.raises(Died):
             s3_bucket(s3)

@@ -5,9 +5,9 @@ it.
 import hashlib
 import subprocess
 
-from faults.test_disk import flip, places_of, read_outcome
-from harness.admin import admin, problems, run
+from harness.admin import admin, is_healthy, problems, run
 from harness.clients import body_of, client_of, keys_of, pattern, refusal
+from harness.damage import find_on_disk, flip, read_outcome
 from harness.server import SMALL_SIZES, binary
 from harness.waiting import wait_until
 
@@ -18,11 +18,6 @@ def critical(server, *names):
         if problem["severity"] == "critical" and all(name in problem["what"] for name in names):
             return problem
     return None
-
-
-def is_well(server):
-    """Returns whether all is well, except that the disk of the machine may be nearly full."""
-    return all("% full" in problem["what"] for problem in problems(server))
 
 
 def with_keys(server, *names):
@@ -36,7 +31,7 @@ def with_keys(server, *names):
 def test_a_damaged_block_without_another_copy_is_critical_and_names_its_key(make_server):
     server = make_server(SMALL_SIZES).start()
     s3 = with_keys(server, "well", "hurt")
-    for path, at in places_of(server, pattern(100_000, seed=1)[:64]):
+    for path, at in find_on_disk(server, pattern(100_000, seed=1)[:64]):
         flip(path, at)
 
     assert read_outcome(s3, "hurt") is None
@@ -51,7 +46,7 @@ def test_a_damaged_block_without_another_copy_is_critical_and_names_its_key(make
     assert "hurt" in admin(server, "damage")
 
     client_of(server).delete_object(Bucket="box", Key="hurt")
-    wait_until("all is well once the key is deleted", lambda: is_well(server))
+    wait_until("all is well once the key is deleted", lambda: is_healthy(server))
     server.stop()
 
 
@@ -86,10 +81,11 @@ def test_a_damaged_entry_of_a_key_is_critical_and_can_be_deleted(make_server):
     s3.put_object(Bucket="box", Key="hurt", Body=b"again")
     assert keys_of(s3, "box") == ["hurt", "well"] and body_of(s3, "box", "hurt") == b"again"
 
-    wait_until("all is well", lambda: is_well(server))
+    wait_until("all is well", lambda: is_healthy(server))
     # The space of the lost key is freed, and the metadata can be backed up again.
     wait_until(
-        "its block is deleted", lambda: not list(places_of(server, pattern(100_000, seed=1)[:64]))
+        "its block is deleted",
+        lambda: not list(find_on_disk(server, pattern(100_000, seed=1)[:64])),
     )
     admin(server, "om", "backup", str(server.directory / "om.backup"))
     server.stop()
@@ -106,7 +102,9 @@ def test_keys_whose_data_is_gone_after_a_restore_are_critical(make_server):
     for name in gone:
         s3.delete_object(Bucket="box", Key=name)
     last = pattern(100_000, seed=11)[:64]
-    wait_until("the blocks of the deleted keys are gone", lambda: not list(places_of(server, last)))
+    wait_until(
+        "the blocks of the deleted keys are gone", lambda: not list(find_on_disk(server, last))
+    )
     admin(server, "scm", "backup", str(scm))
 
     server.stop()
@@ -146,5 +144,5 @@ def test_keys_whose_data_is_gone_after_a_restore_are_critical(make_server):
         body_of(s3, "box", name) == pattern(100_000, seed=12 + at)
         for at, name in enumerate(names[12:])
     )
-    wait_until("all is well once they are deleted", lambda: is_well(server))
+    wait_until("all is well once they are deleted", lambda: is_healthy(server))
     server.stop()

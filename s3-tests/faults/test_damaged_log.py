@@ -7,8 +7,8 @@ import subprocess
 
 import pytest
 
-from faults.test_disk import flip, last_written
 from harness.clients import body_of, client_of, keys_of, pattern
+from harness.damage import flip, last_written
 from harness.server import SMALL_SIZES, binary
 from harness.waiting import wait_until
 
@@ -66,7 +66,7 @@ def salvage(server, *more):
 
 
 def is_refused(server):
-    if server.launch_and_see():
+    if server.try_start():
         return False
     assert server.process.returncode == 78, server.log()[-2000:]
     assert "ferrozone cluster salvage" in server.log(), "the refusal names the remedy"

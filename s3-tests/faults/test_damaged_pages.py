@@ -5,7 +5,8 @@ Each case damages one page in a copy of the same killed server's data. A few cas
 following command runs a hundred for each file, with a release build, in which redb checks fewer
 pages when it opens a file:
 
-    FERROZONE_DAMAGED_PAGES=100 cargo xtask test --release --over inprocess -- test_damaged_pages.py -s
+    export FERROZONE_DAMAGED_PAGES=100
+    cargo xtask test --release --over inprocess -- faults/test_damaged_pages.py -s
 """
 
 import collections
@@ -135,7 +136,7 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
             server.data / name, random.Random(f"{name} {case}")
         )
 
-        failed = count_failed(server, bodies) if server.launch_and_see() else None
+        failed = count_failed(server, bodies) if server.try_start() else None
         # The process may be about to end.
         wait_until("the server to be ready or to end", server._ready_or_dead)
         if server.is_alive():
@@ -146,7 +147,7 @@ def test_a_damaged_page_gives_right_answers_or_advice(make_server, killed, name)
         else:
             # A supervisor would start the server again. It must then refuse to start instead of
             # ending later again.
-            assert not server.launch_and_see(), (
+            assert not server.try_start(), (
                 f"{what}: it ended, and started again\n{server.log()[-3000:]}"
             )
             outcome = "refused after an end"

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import pathlib
 import re
 import shutil
 import subprocess
@@ -12,6 +11,7 @@ import pytest
 
 from harness.admin import problems
 from harness.clients import body_of, client_of, keys_of, pattern, set_versioning
+from harness.damage import find_on_disk, flip, read_outcome
 from harness.raw import Connection, Raw, head_bytes
 from harness.server import (
     ALT_ACCESS_KEY,
@@ -151,7 +151,7 @@ def fill_up(directory):
                     file.write(bytes(size))
 
 
-def start_without_room(server):
+def start_on_full_disk(server):
     """Starts a server on a full disk. Its addresses come from the log, since their file may not fit
     on the disk.
     """
@@ -183,7 +183,7 @@ def test_a_server_starts_on_a_full_disk(make_server, tmp_path, end):
         getattr(server, end)()
         fill_up(disk)
         for _ in range(2):
-            start_without_room(server)
+            start_on_full_disk(server)
             s3 = client_of(server)
             assert keys_of(s3, "box") == sorted(bodies)
             for key, body in bodies.items():
@@ -270,39 +270,6 @@ def test_a_disk_full_of_objects_is_told_at_once_and_status_says_what_comes_free(
         server.stop()
 
 
-def places_of(server, data):
-    """Yields (file, offset) for each file in the data directory that contains these bytes."""
-    for path in pathlib.Path(server.data).rglob("*"):
-        if path.is_file():
-            content = path.read_bytes()
-            at = content.find(data)
-            if at >= 0:
-                yield path, at
-
-
-def flip(path, offset):
-    with open(path, "r+b") as file:
-        file.seek(offset)
-        byte = file.read(1)[0]
-        file.seek(offset)
-        file.write(bytes([byte ^ 0x40]))
-        os.fsync(file.fileno())
-
-
-def read_outcome(s3, key, **more):
-    """Returns the body, or None if the client received an error."""
-    try:
-        return s3.get_object(Bucket="box", Key=key, **more)["Body"].read()
-    except (
-        botocore.exceptions.ClientError,
-        botocore.exceptions.HTTPClientError,
-        botocore.exceptions.IncompleteReadError,
-    ):
-        return None
-    except botocore.exceptions.ResponseStreamingError:
-        return None
-
-
 @pytest.mark.parametrize("offset", [0, 65_535, 65_536, 199_999])
 @pytest.mark.parametrize("restart", [False, True], ids=["running", "restarted"])
 def test_a_flipped_byte_is_never_given(make_server, offset, restart):
@@ -314,7 +281,7 @@ def test_a_flipped_byte_is_never_given(make_server, offset, restart):
     s3.put_object(Bucket="box", Key="well", Body=other)
 
     window = body[offset : offset + 64] if offset + 64 <= len(body) else body[-64:]
-    places = list(places_of(server, window))
+    places = list(find_on_disk(server, window))
     assert places, "the object's bytes stand nowhere on the disk"
     if restart:
         server.stop()
@@ -340,10 +307,6 @@ def damage(path, offset, length):
         file.write(b"\xa5" * length)
 
 
-def last_written(path):
-    return len(path.read_bytes().rstrip(b"\0"))
-
-
 def stopped_with_data(make_server):
     server = make_server(SMALL_SIZES).start()
     s3 = client_of(server)
@@ -355,7 +318,7 @@ def stopped_with_data(make_server):
 
 
 def refuses_to_start(server, what):
-    assert not server.launch_and_see(), f"started on a damaged {what}"
+    assert not server.try_start(), f"started on a damaged {what}"
     assert server.process.returncode not in (0, -6, 101), "a refusal, not a panic"
     log = server.log()
     assert "panicked" not in log
@@ -379,5 +342,5 @@ def test_a_disk_of_another_cluster_is_not_adopted(make_server, tmp_path):
     datanode, other = first.data / "disk1", second.data / "disk1"
     other.rename(tmp_path / "aside")
     datanode.rename(other)
-    assert not second.launch_and_see(), "a datanode of another cluster was taken"
+    assert not second.try_start(), "a datanode of another cluster was taken"
     assert "panicked" not in second.log()

@@ -7,11 +7,10 @@ import json
 
 import pytest
 
-from faults.test_damage import is_well
-from faults.test_disk import flip
-from harness.admin import admin, problems, run
+from harness.admin import admin, is_healthy, problems, run
 from harness.clients import body_of, client_of, pattern
 from harness.cluster import Cluster
+from harness.damage import flip
 from harness.server import SMALL_SIZES
 from harness.waiting import wait_until
 
@@ -51,7 +50,7 @@ def make_cluster(tmp_path):
             "its seal",
             lambda: all(replica["is_sealed"] for replica in block_of(cluster)["replicas"]),
         )
-        wait_until("a healthy cluster", lambda: is_well(cluster), DEADLINE_S)
+        wait_until("a healthy cluster", lambda: is_healthy(cluster), DEADLINE_S)
         return cluster, valid_nodes(cluster)
 
     yield make
@@ -69,7 +68,7 @@ def valid_nodes(cluster):
     return [nodes[replica["node"]] for replica in replicas if replica["state"] == "valid"]
 
 
-def place_of(cluster, node, key):
+def location_of(cluster, node, key):
     """Returns the file of the key's container on a node, and where the whole body is in it, or
     -1.
     """
@@ -81,7 +80,7 @@ def place_of(cluster, node, key):
 
 def lose_block(cluster, node, key):
     """Removes a block so that its datanode does not know that it ever had it."""
-    path, at = place_of(cluster, node, key)
+    path, at = location_of(cluster, node, key)
     node.process.terminate()
     node.process.wait(40)
     with open(path, "r+b") as file:
@@ -103,11 +102,11 @@ def damage_until_noticed(cluster, nodes, key, elsewhere=None, others=2):
     def try_next():
         node = next(turns)
         places = [
-            place_of(cluster, other, elsewhere)
+            location_of(cluster, other, elsewhere)
             for other in nodes
             if elsewhere and other is not node
         ][:others]
-        places.append(place_of(cluster, node, key))
+        places.append(location_of(cluster, node, key))
 
         for place in places:
             flip(*place)
@@ -121,10 +120,10 @@ def damage_until_noticed(cluster, nodes, key, elsewhere=None, others=2):
     return wait_until("a read of the damaged replica", try_next, DEADLINE_S)
 
 
-def is_whole_three_times(cluster):
+def has_three_healthy_replicas(cluster):
     nodes = valid_nodes(cluster)
     return len(nodes) == 3 and all(
-        place_of(cluster, node, key)[1] >= 0 for node in nodes for key in BODIES
+        location_of(cluster, node, key)[1] >= 0 for node in nodes for key in BODIES
     )
 
 
@@ -142,7 +141,11 @@ def problem_with(cluster, key):
 def test_one_damaged_replica_is_repaired_on_three_nodes(make_cluster):
     cluster, nodes = make_cluster(3)
     damage_until_noticed(cluster, nodes, "x")
-    wait_until("the repair", lambda: is_well(cluster) and is_whole_three_times(cluster), DEADLINE_S)
+    wait_until(
+        "the repair",
+        lambda: is_healthy(cluster) and has_three_healthy_replicas(cluster),
+        DEADLINE_S,
+    )
     check_all_keys(cluster)
 
 
@@ -150,7 +153,11 @@ def test_one_damaged_replica_is_repaired_on_three_nodes(make_cluster):
 def test_two_damaged_replicas_are_repaired_from_the_third(make_cluster):
     cluster, nodes = make_cluster(3)
     damage_until_noticed(cluster, nodes, "other", elsewhere="x", others=1)
-    wait_until("the repair", lambda: is_well(cluster) and is_whole_three_times(cluster), DEADLINE_S)
+    wait_until(
+        "the repair",
+        lambda: is_healthy(cluster) and has_three_healthy_replicas(cluster),
+        DEADLINE_S,
+    )
     check_all_keys(cluster)
 
 
@@ -170,8 +177,8 @@ def test_repair_keeps_the_last_good_copy(make_cluster):
 
     # The advice works: once x is elsewhere, the damaged replica of the other key is replaced.
     client_of(cluster).put_object(Bucket="box", Key="x", Body=BODIES["x"])
-    wait_until("the repair", lambda: is_well(cluster), DEADLINE_S)
-    assert place_of(cluster, a, "other")[1] >= 0
+    wait_until("the repair", lambda: is_healthy(cluster), DEADLINE_S)
+    assert location_of(cluster, a, "other")[1] >= 0
     check_all_keys(cluster)
 
 
@@ -183,8 +190,8 @@ def test_a_missing_block_does_not_spread(make_cluster):
         assert "switch it off" in admin(cluster, "datanode", "decommission", node.name, "--wait")
         node.process.kill()
     check_all_keys(cluster)
-    assert is_whole_three_times(cluster)
-    wait_until("a healthy cluster", lambda: is_well(cluster), DEADLINE_S)
+    assert has_three_healthy_replicas(cluster)
+    wait_until("a healthy cluster", lambda: is_healthy(cluster), DEADLINE_S)
 
 
 @pytest.mark.slow
@@ -221,10 +228,10 @@ def test_three_replicas_are_refused_on_one_datanode(make_server):
         done = run(server, *words.split())
         assert done.returncode == 3 and "need three datanodes" in done.stderr, words
     s3.put_object(Bucket="box", Key="x", Body=b"still written")
-    assert is_well(server)
+    assert is_healthy(server)
 
 
 def test_a_single_server_does_not_start_with_three_replicas(make_server):
     server = make_server({"om": {"replication": "three"}})
-    assert not server.launch_and_see()
+    assert not server.try_start()
     assert "a single server has one datanode" in server.log()

@@ -25,3 +25,8 @@ def admin(server, *words):
 def problems(server):
     """Returns the problems that `status` reports, each with severity, what and action."""
     return json.loads(admin(server, "status", "--json"))["problems"]
+
+
+def is_healthy(server):
+    """Returns whether all is well, except that the disk of the machine may be nearly full."""
+    return all("% full" in problem["what"] for problem in problems(server))

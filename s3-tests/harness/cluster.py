@@ -1,7 +1,7 @@
 """A cluster of three meta nodes, three datanodes and two gateways on loopback, used like a single
 server.
 
-    OUT = ferrozone cluster init --hosts ... --datanodes ... --gateways ...      one directory per node
+    OUT = ferrozone cluster init --hosts ... --datanodes ... --gateways ...   one directory per node
     every process:  ferrozone server DIRECTORY/data/NODE --config OUT/NODE/node.toml
 
 `start` starts all processes, `kill` kills all of them at once, and `stop` stops gateways first and
@@ -284,7 +284,7 @@ class Cluster(Server):
         assert not ended, f"{ended} ended at their start:\n{self.log()[-3000:]}"
         return self
 
-    def launch_and_see(self, environment=None):
+    def try_start(self, environment=None):
         self.launch(environment)
         wait_until("the cluster to be ready or to end", self._ready_or_dead, START_DEADLINE_S)
         return self.is_alive()

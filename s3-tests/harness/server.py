@@ -164,7 +164,7 @@ class Server:
         assert self.process.poll() is None, f"the server ended at its start:\n{self.log()[-3000:]}"
         return self
 
-    def launch_and_see(self, environment=None):
+    def try_start(self, environment=None):
         """Starts the process. Returns true once it is ready, and false if it ended before."""
         self.launch(environment)
         wait_until("the server to be ready or to end", self._ready_or_dead)

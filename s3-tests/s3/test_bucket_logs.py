@@ -5,12 +5,12 @@ import concurrent.futures
 import contextlib
 import hashlib
 import itertools
-import json
 import re
 import time
 
 import pytest
 
+from harness.bucket_logs import allow_log_delivery, enable_logging
 from harness.clients import body_of, client_of, fresh_name, keys_of, open_to_all, refusal
 from harness.raw import Connection, Raw, exchange, head_bytes
 from harness.server import ALT_ACCESS_KEY, ALT_SECRET_KEY
@@ -27,35 +27,17 @@ NAMES = (
 ).split()
 
 
-def allow(s3, target, resource="log/*", principal="logging.s3.amazonaws.com", condition=None):
-    statement = {
-        "Effect": "Allow",
-        "Principal": {"Service": principal},
-        "Action": "s3:PutObject",
-        "Resource": f"arn:aws:s3:::{target}/{resource}",
-        "Condition": condition or {},
-    }
-    s3.put_bucket_policy(
-        Bucket=target, Policy=json.dumps({"Version": "2012-10-17", "Statement": [statement]})
-    )
-
-
-def turn_on(s3, source, target, **more):
-    enabled = {"TargetBucket": target, "TargetPrefix": "log/", **more}
-    s3.put_bucket_logging(Bucket=source, BucketLoggingStatus={"LoggingEnabled": enabled})
-
-
 @pytest.fixture
 def target(s3):
     name = fresh_name()
     s3.create_bucket(Bucket=name)
-    allow(s3, name)
+    allow_log_delivery(s3, name)
     return name
 
 
 @pytest.fixture
 def logged(s3, bucket, target):
-    turn_on(s3, bucket, target)
+    enable_logging(s3, bucket, target)
     return bucket
 
 
@@ -174,7 +156,7 @@ def test_a_client_that_does_not_wait_for_the_answer_is_logged(s3, raw, logged, t
         s3.put_object(Bucket=logged, Key=key, Body=b"1")
 
     # A request that ends too early does nothing, so each time the client leaves a little later.
-    patience_s = itertools.count(0, 0.003)
+    delays_s = itertools.count(0, 0.003)
 
     def are_gone():
         for request in (
@@ -185,7 +167,7 @@ def test_a_client_that_does_not_wait_for_the_answer_is_logged(s3, raw, logged, t
                 connection.send(
                     head_bytes(*request[:2], raw.signed(*request)) + b"".join(request[3:])
                 )
-                time.sleep(next(patience_s))
+                time.sleep(next(delays_s))
         return keys_of(s3, logged) == []
 
     wait_until("the objects are gone", are_gone)
@@ -218,8 +200,8 @@ def test_deletions_at_the_same_time_hide_no_line(make_server):
     s3 = client_of(server)
     for name in ("source", "target"):
         s3.create_bucket(Bucket=name)
-    allow(s3, "target")
-    turn_on(s3, "source", "target")
+    allow_log_delivery(s3, "target")
+    enable_logging(s3, "source", "target")
 
     with concurrent.futures.ThreadPoolExecutor(5) as pool:
         list(
@@ -230,13 +212,13 @@ def test_deletions_at_the_same_time_hide_no_line(make_server):
 
 def test_only_a_target_that_takes_logs_is_accepted(s3, alt, bucket, target):
     def refused(name=target, client=s3, source=bucket, **more):
-        return refusal(turn_on, client, source, name, **more)
+        return refusal(enable_logging, client, source, name, **more)
 
     unfit = (400, "InvalidTargetBucketForLogging")
     assert refused(name=fresh_name()) == unfit
     others = fresh_name()
     alt.create_bucket(Bucket=others)
-    allow(alt, others)
+    allow_log_delivery(alt, others)
     assert refused(name=others) == unfit
 
     user = s3.list_buckets()["Owner"]["ID"]
@@ -254,7 +236,7 @@ def test_only_a_target_that_takes_logs_is_accepted(s3, alt, bucket, target):
     assert "LoggingEnabled" not in s3.get_bucket_logging(Bucket=bucket)
 
     by_day = {"PartitionedPrefix": {"PartitionDateSource": "EventTime"}}
-    turn_on(s3, bucket, target, TargetObjectKeyFormat=by_day)
+    enable_logging(s3, bucket, target, TargetObjectKeyFormat=by_day)
     enabled = s3.get_bucket_logging(Bucket=bucket)["LoggingEnabled"]
     assert enabled == {
         "TargetBucket": target,
@@ -279,14 +261,14 @@ def test_only_buckets_that_the_policy_names_are_logged(s3, target):
     for bucket in (unnamed, named):
         s3.create_bucket(Bucket=bucket)
 
-    allow(s3, target, principal="cloudtrail.amazonaws.com")
-    turn_on(s3, unnamed, target)
+    allow_log_delivery(s3, target, principal="cloudtrail.amazonaws.com")
+    enable_logging(s3, unnamed, target)
     condition = {
         "ArnLike": {"aws:SourceArn": f"arn:aws:s3:::{named}"},
         "StringEquals": {"aws:SourceAccount": user},
     }
-    allow(s3, target, condition=condition)
-    turn_on(s3, named, target)
+    allow_log_delivery(s3, target, condition=condition)
+    enable_logging(s3, named, target)
 
     for _ in range(2):
         before = len(keys_of(s3, target))
@@ -301,7 +283,7 @@ def test_a_target_with_acls_grants_delivery_and_reading(s3, alt, bucket):
     s3.create_bucket(Bucket=target, ObjectOwnership="ObjectWriter")
     grant = {"Grantee": {"Type": "CanonicalUser", "ID": reader}, "Permission": "READ"}
     s3.put_bucket_acl(Bucket=target, ACL="log-delivery-write")
-    turn_on(s3, bucket, target, TargetGrants=[grant])
+    enable_logging(s3, bucket, target, TargetGrants=[grant])
     assert s3.get_bucket_logging(Bucket=bucket)["LoggingEnabled"]["TargetGrants"] == [grant]
     s3.head_bucket(Bucket=bucket)
     logged_lines(s3, target, "REST.HEAD.BUCKET")
@@ -311,21 +293,21 @@ def test_a_target_with_acls_grants_delivery_and_reading(s3, alt, bucket):
 def test_logs_end_when_the_owner_or_the_policy_says_so(s3, logged, target):
     s3.head_bucket(Bucket=logged)
     logged_lines(s3, target, "REST.HEAD.BUCKET")
-    allow(s3, target, "other/*")
+    allow_log_delivery(s3, target, "other/*")
     s3.get_bucket_location(Bucket=logged)
 
     # Lines are refused in their order. A later one that arrives shows that the earlier one will
     # not.
     other = fresh_name()
     s3.create_bucket(Bucket=other)
-    allow(s3, other)
-    turn_on(s3, target, other)
+    allow_log_delivery(s3, other)
+    enable_logging(s3, target, other)
     s3.get_bucket_location(Bucket=target)
     logged_lines(s3, other, "REST.GET.LOCATION")
     s3.get_bucket_location(Bucket=target)
     logged_lines(s3, other, "REST.GET.LOCATION", 2)
 
-    allow(s3, target)
+    allow_log_delivery(s3, target)
     s3.put_bucket_logging(Bucket=logged, BucketLoggingStatus={})
     assert "LoggingEnabled" not in s3.get_bucket_logging(Bucket=logged)
     s3.get_bucket_versioning(Bucket=logged)
@@ -336,7 +318,7 @@ def test_logs_end_when_the_owner_or_the_policy_says_so(s3, logged, target):
 
 
 def test_a_bucket_can_log_into_itself_without_an_end(s3, target):
-    turn_on(s3, target, target)
+    enable_logging(s3, target, target)
     s3.head_bucket(Bucket=target)
     logged_lines(s3, target, "REST.HEAD.BUCKET")
     assert all(line["operation"] != "REST.PUT.OBJECT" for line in lines(s3, target))
@@ -349,7 +331,7 @@ def test_slow_uploads_of_a_user_do_not_hold_up_the_logs_of_others(make_server):
     logged = [(alt, f"busy-{number}") for number in range(70)] + [(s3, "shop")]
     for client, target in ((alt, "busy-logs"), (s3, "logs")):
         client.create_bucket(Bucket=target)
-        allow(client, target)
+        allow_log_delivery(client, target)
     for client, name in logged:
         client.create_bucket(Bucket=name)
 
@@ -365,7 +347,7 @@ def test_slow_uploads_of_a_user_do_not_hold_up_the_logs_of_others(make_server):
         for _ in range(60):
             uploads.enter_context(Connection(server.address)).send(head + b"1")
         for client, name in logged:
-            turn_on(client, name, "logs" if client is s3 else "busy-logs")
+            enable_logging(client, name, "logs" if client is s3 else "busy-logs")
         logged_lines(s3, "logs", "REST.PUT.LOGGING_STATUS")
 
 
@@ -374,8 +356,8 @@ def test_the_last_lines_are_written_at_shutdown(make_server):
     s3 = client_of(server)
     for name in ("shop", "logs"):
         s3.create_bucket(Bucket=name)
-    allow(s3, "logs")
-    turn_on(s3, "shop", "logs")
+    allow_log_delivery(s3, "logs")
+    enable_logging(s3, "shop", "logs")
     s3.put_object(Bucket="shop", Key="last", Body=b"1")
     assert keys_of(s3, "logs") == []
     server.stop()

@@ -11,6 +11,7 @@ import urllib.parse
 import pytest
 
 from harness.admin import admin
+from harness.bucket_logs import allow_log_delivery, enable_logging
 from harness.checksums import md5
 from harness.clients import (
     body_of,
@@ -24,7 +25,6 @@ from harness.clients import (
     refusal,
 )
 from harness.raw import Raw
-from s3.test_bucket_logs import allow, turn_on
 
 pytestmark = pytest.mark.transports
 
@@ -386,8 +386,8 @@ def test_stolen_backups_and_logs_show_no_secret(make_server, tmp_path):
     admin(server, "encryption-key", "create", "first")
     for bucket in ("shop", "logs"):
         s3.create_bucket(Bucket=bucket)
-    allow(s3, "logs")
-    turn_on(s3, "shop", "logs")
+    allow_log_delivery(s3, "logs")
+    enable_logging(s3, "shop", "logs")
 
     mark, key = b"the-plain-bytes-of-an-object!", b"k" * 32
     modes = {**MODES, "customer": (customer("k"), customer("k"))}

@@ -41,9 +41,9 @@ def get_rules(s3, bucket):
 
 
 @pytest.fixture(scope="module")
-def hasty(tmp_path_factory):
+def short_day_server(tmp_path_factory):
     """A server on which a day lasts a second."""
-    server = servers.make(tmp_path_factory.mktemp("hasty"), SHORT_DAYS).start()
+    server = servers.make(tmp_path_factory.mktemp("short-day"), SHORT_DAYS).start()
     yield server
     try:
         server.stop()
@@ -278,8 +278,8 @@ def test_answers_tell_when_an_object_expires(s3, versioned):
 # Expiry
 
 
-def test_only_what_a_rule_names_expires(hasty):
-    s3, bucket = make_bucket(hasty)
+def test_only_what_a_rule_names_expires(short_day_server):
+    s3, bucket = make_bucket(short_day_server)
     for key in ("tmp/a", "tmp/b", "keep", "tmp"):
         put(s3, bucket, key, b"12345")
     put(s3, bucket, "tagged", b"1", Tagging="k=v&l=w")
@@ -306,8 +306,8 @@ def test_only_what_a_rule_names_expires(hasty):
 
 
 @pytest.mark.slow
-def test_a_versioned_object_is_hidden_and_its_versions_are_kept_by_number(hasty):
-    s3, bucket = make_bucket(hasty, "Enabled")
+def test_a_versioned_object_is_hidden_and_its_versions_are_kept_by_number(short_day_server):
+    s3, bucket = make_bucket(short_day_server, "Enabled")
     for body in (b"1", b"2", b"3", b"4"):
         put(s3, bucket, "k", body)
 
@@ -341,8 +341,8 @@ def test_a_versioned_object_is_hidden_and_its_versions_are_kept_by_number(hasty)
 
 
 @pytest.mark.slow
-def test_a_delete_marker_above_a_version_stays(hasty):
-    s3, bucket = make_bucket(hasty, "Enabled")
+def test_a_delete_marker_above_a_version_stays(short_day_server):
+    s3, bucket = make_bucket(short_day_server, "Enabled")
     put(s3, bucket, "hidden", b"x")
     s3.delete_object(Bucket=bucket, Key="hidden")
     s3.delete_object(Bucket=bucket, Key="lone")
@@ -352,8 +352,8 @@ def test_a_delete_marker_above_a_version_stays(hasty):
 
 
 @pytest.mark.slow
-def test_locked_versions_stay_until_they_are_free(hasty):
-    s3, bucket = make_bucket(hasty, ObjectLockEnabledForBucket=True)
+def test_locked_versions_stay_until_they_are_free(short_day_server):
+    s3, bucket = make_bucket(short_day_server, ObjectLockEnabledForBucket=True)
     held = put(s3, bucket, "k", b"held", ObjectLockLegalHoldStatus="ON")["VersionId"]
     put(s3, bucket, "k", b"free")
     put(s3, bucket, "k", b"current")
@@ -366,8 +366,8 @@ def test_locked_versions_stay_until_they_are_free(hasty):
 
 
 @pytest.mark.slow
-def test_unfinished_uploads_are_aborted(hasty):
-    s3, bucket = make_bucket(hasty)
+def test_unfinished_uploads_are_aborted(short_day_server):
+    s3, bucket = make_bucket(short_day_server)
     uploads = {
         key: s3.create_multipart_upload(Bucket=bucket, Key=key)["UploadId"]
         for key in ("a/1", "b/1")
@@ -389,13 +389,15 @@ def test_unfinished_uploads_are_aborted(hasty):
 
 
 @pytest.mark.slow
-def test_versions_move_to_other_storage_classes_and_stay_the_same(hasty):
-    s3, bucket = make_bucket(hasty, "Enabled")
+def test_versions_move_to_other_storage_classes_and_stay_the_same(short_day_server):
+    s3, bucket = make_bucket(short_day_server, "Enabled")
     body = bytes(128 << 10)
     for key, data in (("k", b"1" + body), ("k", body), ("small", body[1:])):
         put(s3, bucket, key, data, Metadata={"colour": "blue"})
     before = s3.head_object(Bucket=bucket, Key="k")
-    counts = lambda: json.loads(operate(hasty, "--json", "lifecycle", "status"))["removed"]
+    counts = lambda: json.loads(operate(short_day_server, "--json", "lifecycle", "status"))[
+        "removed"
+    ]
     moved = lambda: (counts().get("moved", 0), counts().get("moved_bytes", 0))
     number, size = moved()
 
@@ -492,8 +494,8 @@ def operate(server, *words):
 
 
 @pytest.mark.slow
-def test_operators_see_what_rules_would_remove_and_what_they_removed(hasty, tmp_path):
-    s3, bucket = make_bucket(hasty)
+def test_operators_see_what_rules_would_remove_and_what_they_removed(short_day_server, tmp_path):
+    s3, bucket = make_bucket(short_day_server)
     for number in range(5):
         put(s3, bucket, f"tmp/{number}", bytes(1000))
     put(s3, bucket, "keep", b"x")
@@ -517,7 +519,7 @@ def test_operators_see_what_rules_would_remove_and_what_they_removed(hasty, tmp_
     )
 
     preview = json.loads(
-        operate(hasty, "--json", "lifecycle", "preview", bucket, "--rules", str(file))
+        operate(short_day_server, "--json", "lifecycle", "preview", bucket, "--rules", str(file))
     )
     soon, late, cold = preview["rules"]
     assert (soon["in_30_days"]["objects"], soon["in_30_days"]["object_bytes"]) == (5, 5000)
@@ -527,12 +529,12 @@ def test_operators_see_what_rules_would_remove_and_what_they_removed(hasty, tmp_
         f"tmp/{number}" for number in range(5)
     }
     assert len(keys_of(s3, bucket)) == 6, "a preview changes nothing"
-    assert "soon" in operate(hasty, "lifecycle", "preview", bucket, "--rules", str(file))
+    assert "soon" in operate(short_day_server, "lifecycle", "preview", bucket, "--rules", str(file))
 
-    removed = lambda: json.loads(operate(hasty, "--json", "lifecycle", "status"))["removed"][
-        "objects"
-    ]
+    removed = lambda: json.loads(operate(short_day_server, "--json", "lifecycle", "status"))[
+        "removed"
+    ]["objects"]
     before = removed()
     set_rules(s3, bucket, expire(1, Filter={"Prefix": "tmp/"}))
     wait_until("the status to tell it", lambda: removed() >= before + 5)
-    assert "OBJECTS ARE DELETED EARLY" in operate(hasty, "lifecycle", "status")
+    assert "OBJECTS ARE DELETED EARLY" in operate(short_day_server, "lifecycle", "status")

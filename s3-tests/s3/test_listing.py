@@ -155,20 +155,20 @@ def test_a_marker_inside_a_common_prefix_passes_over_it(s3, bucket):
 
 def test_random_trees_agree_with_the_model(s3):
     """The random seed is fixed, so that a failure can be repeated."""
-    dice = random.Random(20260501)
+    rng = random.Random(20260501)
     alphabet = "ab/\x02~é"
     for _ in range(4):
         bucket = fresh_name()
         s3.create_bucket(Bucket=bucket)
-        keys = {"".join(dice.choices(alphabet, k=dice.randint(1, 6))) for _ in range(60)}
+        keys = {"".join(rng.choices(alphabet, k=rng.randint(1, 6))) for _ in range(60)}
         for key in keys:
             s3.put_object(Bucket=bucket, Key=key, Body=b"")
 
         for _ in range(25):
-            prefix = "".join(dice.choices(alphabet, k=dice.randint(0, 2)))
-            delimiter = dice.choice(["", "/", "a", "ab", "\x02", "é"])
-            max_keys = dice.randint(1, 9)
-            listing = dice.choice([pages_v1, pages_v2])
+            prefix = "".join(rng.choices(alphabet, k=rng.randint(0, 2)))
+            delimiter = rng.choice(["", "/", "a", "ab", "\x02", "é"])
+            max_keys = rng.randint(1, 9)
+            listing = rng.choice([pages_v1, pages_v2])
             pages = listing(s3, bucket, Prefix=prefix, Delimiter=delimiter, MaxKeys=max_keys)
             seen = [entry for page in pages for entry in entries_of(page)]
             assert seen == model(keys, prefix, delimiter), (

@@ -7,7 +7,6 @@ import urllib.parse
 
 import pytest
 
-from faults.test_disk import places_of
 from harness.clients import (
     WAYS_TO_PUT,
     body_of,
@@ -21,6 +20,7 @@ from harness.clients import (
     refusal,
     set_versioning,
 )
+from harness.damage import find_on_disk
 from harness.server import SMALL_SIZES
 from harness.waiting import wait_until
 
@@ -282,7 +282,7 @@ def test_versions_share_bytes_until_the_last_is_removed(make_server):
     restored = s3.copy_object(Bucket="box", Key="k", CopySource=source)["VersionId"]
 
     def is_freed(body):
-        return not list(places_of(server, body[:64]))
+        return not list(find_on_disk(server, body[:64]))
 
     for version in (old, new):
         s3.delete_object(Bucket="box", Key="k", VersionId=version)

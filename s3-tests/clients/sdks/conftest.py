@@ -11,10 +11,10 @@ import subprocess
 
 import pytest
 
+from clients.sdks import SOURCES
 from harness.clients import fresh_name
 from harness.running import run
 
-SOURCES = pathlib.Path(__file__).parent
 INSTALL_S = 1800
 
 

@@ -11,7 +11,7 @@ import subprocess
 
 import pytest
 
-from clients.sdks.conftest import SOURCES
+from clients.sdks import SOURCES
 from harness.clients import fresh_name
 from harness.running import run
 

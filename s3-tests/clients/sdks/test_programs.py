@@ -131,7 +131,12 @@ resource "aws_s3_bucket_policy" "b" {
   depends_on = [aws_s3_bucket_public_access_block.b]
   policy = jsonencode({
     Version   = "2012-10-17"
-    Statement = [{ Effect = "Allow", Principal = "*", Action = "s3:GetObject", Resource = "${aws_s3_bucket.b.arn}/*" }]
+    Statement = [{
+      Effect    = "Allow"
+      Principal = "*"
+      Action    = "s3:GetObject"
+      Resource  = "${aws_s3_bucket.b.arn}/*"
+    }]
   })
 }
 resource "aws_s3_bucket_server_side_encryption_configuration" "b" {

@@ -4,11 +4,12 @@
 #   docker compose exec gateway1 cat /cluster/nodes/gateway1/credentials.json
 #   aws --endpoint-url http://localhost:9000 s3 mb s3://demo
 #
-# The ports are published on this machine alone. For others: FERROZONE_BIND=0.0.0.0 docker compose up -d, or one of the
-# machine's addresses; S3 is then plain HTTP on that network until the gateways' s3.certificate and s3.key are set.
+# The ports are published on this machine alone. For others, set FERROZONE_BIND to 0.0.0.0 or to one
+# of the machine's addresses. S3 is then plain HTTP on that network until the gateways'
+# s3.certificate and s3.key are set.
 #
-# The first start writes configuration, certificates, cluster key and root credentials into the volume `cluster`. Read by
-# docker-compose 1.29 and by docker compose v2.
+# The first start writes configuration, certificates, cluster key and root credentials into the
+# volume `cluster`. Read by docker-compose 1.29 and by docker compose v2.
 
 x-node: &node
   image: ferrozone

@@ -1,4 +1,4 @@
-"""Chromium: signs in to the console, uploads, shares, deletes and brings back objects, and reads
+"""Chromium: signs in to the console, uploads, shares, deletes and restores objects, and reads
 the overview.
 """
 
@@ -178,7 +178,7 @@ def test_an_object_is_uploaded_shared_deleted_and_brought_back(page, s3, bucket,
     with pytest.raises(s3.exceptions.NoSuchKey):
         s3.get_object(Bucket=bucket, Key=small.name)
     page.click("Show deleted")
-    page.click("Bring back")
+    page.click("Restore")
     page.sees("There are none.")
     assert body_of(s3, bucket, small.name) == small.read_bytes()
     assert page.errors() == []
@@ -297,7 +297,7 @@ def test_a_bucket_is_made_keeps_versions_and_is_deleted(page, s3):
     page.click("Create bucket")
     page.click(bucket)
     page.click("Settings")
-    page.click("Keep old versions")
+    page.click("Enable versioning")
     page.sees("can come back")
     assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == "Enabled"
     page.click("Delete bucket")
@@ -324,7 +324,7 @@ def test_an_operator_is_told_why_a_datanode_must_stay(page):
     page.sign_in()
     page.open("cluster")
     page.sees("All datanodes answer.")
-    for action in ("Maintenance", "Move data away"):
+    for action in ("Maintenance", "Decommission"):
         page.click(action)
         page.sees("would stay below their redundancy")
     page.sees("live")

@@ -82,5 +82,5 @@ def test_numbers_of_the_last_hour_have_charts_and_a_table(page, s3, bucket):
     page.press(".charts summary")
     page.sees("Latency (p99) write")
     page.click("Overview")
-    page.sees("Lately")
+    page.sees("Recent activity")
     page.find(".charts svg path")

@@ -110,7 +110,7 @@ def test_each_setting_has_a_form(page, s3, bucket):
     assert rule["AllowedOrigins"] == ["https://a.example.org", "https://*.example.com"]
     assert rule["AllowedMethods"] == ["GET", "PUT"]
 
-    page.click("Keep old versions")
+    page.click("Enable versioning")
     page.sees("can come back")
     forms.open("lock")
     forms.page.press(".setting select option[value=GOVERNANCE]")
@@ -120,9 +120,9 @@ def test_each_setting_has_a_form(page, s3, bucket):
     lock = s3.get_object_lock_configuration(Bucket=bucket)["ObjectLockConfiguration"]
     assert lock["Rule"]["DefaultRetention"] == {"Mode": "GOVERNANCE", "Days": 7}
     # A locked bucket always keeps versions, and the refusal stands beside the setting.
-    page.click("Stop keeping them")
+    page.click("Suspend versioning")
     page.press("dialog .danger")
-    page.find("[aria-label='Old versions'] [role=alert]")
+    page.find("[aria-label='Versioning'] [role=alert]")
     assert s3.get_bucket_versioning(Bucket=bucket)["Status"] == "Enabled"
     assert page.errors() == []
 
@@ -425,7 +425,7 @@ def test_a_refused_setting_keeps_its_form_and_says_why(page, s3, bucket):
 
 def test_a_quota_is_set_and_holds(page, s3, bucket):
     forms = Settings(page, bucket)
-    forms.open("limit")
+    forms.open("quota")
     forms.fill("count", "1")
     forms.save()
     page.sees("At most 1 object.")

@@ -220,7 +220,7 @@ function Owners({ place, bucket, rules, loaded }: Props) {
     <Setting
       place={place}
       id="owners"
-      title="Owners of objects"
+      title="Object ownership"
       now={OWNERSHIP[present]}
       verb="Change"
     >

@@ -90,8 +90,8 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
       }
     });
   };
-  const bringBack = () =>
-    run("Bringing back", async (signal) => {
+  const undelete = () =>
+    run("Restoring", async (signal) => {
       await each(
         undo,
         async ({ key, marker }) => void (await remove(bucket, key, marker)),
@@ -143,7 +143,7 @@ export function Chosen({ bucket, prefix, entries, onEnd }: Props) {
                 </button>
               )}
               {undo.length > 0 && (
-                <button class="plain" onClick={bringBack}>
+                <button class="plain" onClick={undelete}>
                   Undo
                 </button>
               )}

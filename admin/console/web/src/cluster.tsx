@@ -114,13 +114,13 @@ export function Cluster() {
                         title="Copy what it has elsewhere, so that it can go"
                         onClick={() => act(datanode, "decommission")}
                       >
-                        Move data away
+                        Decommission
                       </button>
                     </>
                   )}
                   {datanode.operational !== "in_service" && (
                     <button class="plain" onClick={() => act(datanode, "recommission")}>
-                      Back to service
+                      Recommission
                     </button>
                   )}
                   {(datanode.liveness === "dead" || datanode.operational === "decommissioned") && (

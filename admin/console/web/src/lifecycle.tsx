@@ -239,7 +239,7 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
     <Setting
       place={place}
       id="lifecycle"
-      title="Rules that delete"
+      title="Lifecycle rules"
       now={value && <bdi>{now}</bdi>}
       problem={problem}
       verb={value?.length ? "Change" : "Add a rule"}

@@ -206,7 +206,7 @@ export function ObjectPanel({ user, bucket, name, onClose, onChange }: Props) {
                       class="plain"
                       onClick={() => change(restore(bucket, name, version.versionId!))}
                     >
-                      Bring back
+                      Restore
                     </button>
                   )}
                   {!version.isDeleted && (

@@ -189,7 +189,7 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
     };
     setChosen(new Map([[whole.key, whole]]));
   };
-  const bringBack = async (key: string, marker: string) => {
+  const undelete = async (key: string, marker: string) => {
     try {
       await remove(bucket, key, marker);
       reload();
@@ -312,8 +312,8 @@ function Folder({ place, bucket, user }: { place: Place; bucket: string; user: A
                 </td>
                 <td class="number">
                   {entry.isDeleted && entry.versionId && (
-                    <button class="plain" onClick={() => bringBack(entry.key, entry.versionId!)}>
-                      Bring back
+                    <button class="plain" onClick={() => undelete(entry.key, entry.versionId!)}>
+                      Restore
                     </button>
                   )}
                   {!entry.isFolder && !entry.isDeleted && <Size bytes={entry.size} />}

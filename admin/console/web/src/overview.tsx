@@ -174,7 +174,7 @@ function LastHour({ hour }: { hour: History }) {
   const { client_errors, server_errors } = hour.total;
   return (
     <>
-      <h2>Lately</h2>
+      <h2>Recent activity</h2>
       <p>
         {summary(hour)}{" "}
         {server_errors > 0 && <a href="#/activity?status=5xx">Show server errors</a>}{" "}

@@ -51,21 +51,21 @@ export function Versions({ place, bucket }: Props) {
       <Setting
         place={place}
         id="versions"
-        title="Old versions"
+        title="Versioning"
         now={state === undefined ? undefined : VERSIONING[state]}
         problem={problem ?? refusal}
         action={
           state !== undefined && (
             <button class="plain" onClick={() => (isKept ? setAsking(true) : change())}>
-              {isKept ? "Stop keeping them" : "Keep old versions"}
+              {isKept ? "Suspend versioning" : "Enable versioning"}
             </button>
           )
         }
       />
       {isAsking && (
         <Confirm
-          title="Stop keeping old versions"
-          verb="Stop keeping them"
+          title="Suspend versioning"
+          verb="Suspend versioning"
           onYes={() => {
             setAsking(false);
             void change();
@@ -118,10 +118,10 @@ export function Lock({ place, bucket }: Props) {
     <Setting
       place={place}
       id="lock"
-      title="Locked objects"
+      title="Object Lock"
       now={value && now}
       problem={problem}
-      verb={document ? "Change" : "Lock objects"}
+      verb={document ? "Change" : "Enable Object Lock"}
     >
       <Form place={place} loaded={loaded} onSave={save} onForget={() => setChosen(undefined)}>
         {!document && (
@@ -198,14 +198,14 @@ export function Limit({ place, usage, loaded }: UsageProps) {
   return (
     <Setting
       place={place}
-      id="limit"
-      title="Limit"
+      id="quota"
+      title="Quota"
       now={
         bounds.length
           ? `At most ${bounds.join(" and ")}. Old versions count for the size. Beyond that, uploads are refused.`
           : "None."
       }
-      verb={bounds.length ? "Change" : "Set a limit"}
+      verb={bounds.length ? "Change" : "Set a quota"}
     >
       <Form place={place} loaded={loaded} part={({ quota }) => quota} onSave={save}>
         <div class="row">
@@ -266,11 +266,11 @@ export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: 
     present === "Three" ? "Any two of these can be lost." : "If its disk is lost, so are they."
   }`;
   return (
-    <Setting place={place} id="copies" title="Copies" now={present && now} verb="Change">
+    <Setting place={place} id="copies" title="Replicas" now={present && now} verb="Change">
       <Form place={place} loaded={loaded} part={({ replication }) => replication} onSave={save}>
         <Field
           name="New objects"
-          about={`Objects that are there stay as they are.${hasThree ? "" : " Three copies need three datanodes."}`}
+          about={`Objects that are there stay as they are.${hasThree ? "" : " Three replicas need three datanodes."}`}
         >
           <Choice
             name="copies"
@@ -397,7 +397,7 @@ export function UnfinishedUploads({ place, bucket, bytes }: Props & { bytes?: nu
       <Setting
         place={place}
         id="uploads"
-        title="Unfinished uploads"
+        title="Incomplete multipart uploads"
         now={found && `${what}. They take space until they are completed or deleted.`}
         problem={problem ?? refusal}
         action={
@@ -640,7 +640,7 @@ export function OtherSites({ place, bucket }: Props) {
     <Setting
       place={place}
       id="cors"
-      title="Other websites (CORS)"
+      title="CORS"
       now={value && <bdi>{now}</bdi>}
       problem={problem}
       verb={told?.length ? "Change" : "Allow a site"}

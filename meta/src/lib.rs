@@ -1,21 +1,18 @@
 //! The Ozone Manager (OM) keeps volumes, buckets, keys, multipart uploads and lists of blocks. It
 //! is a replicated state machine whose rows are in redb.
 //!
-//! A write goes request -> prepare (leader: validate, stamp the time, draw random choices) ->
-//! command -> consensus -> `state` apply (pure, every replica) -> reply. A read takes a
-//! linearizable view and answers from its rows.
+//! The leader validates a write, makes its random choices and proposes a command with the time.
+//! Every replica then applies the command. A read is answered from a linearizable view of the rows.
 //!
 //! ```text
-//!  server.rs       the service: proposals, views         leader.rs     starts and stops the workers
-//!  prepare.rs      checks before a command is logged     workers/*.rs   background work
-//!  command.rs      commands in the log (a format)        state/*.rs    apply, one file per subject
-//!  schema.rs       tables, row keys, rows (a format)     leases.rs     the leader's memory
-//!  answer.rs       calls about buckets and keys          locations.rs  where containers are
-//!  lending.rs      calls about sessions and loans        seal.rs       encrypted secrets, signing keys
-//!  credentials.rs  calls about users and access keys     inspect.rs    rows and commands as text
-//!  operators.rs    calls of operators                    salvage.rs    a stopped OM with a damaged log
-//!  lock_clock.rs   which time is believed                clock_report.rs  what status says about it
-//! encryption_keys.rs  the built-in key service
+//!  calls/         the leader's handlers, by topic
+//!  state/         commands, rows, and what each command does to them
+//!  workers/       the leader's background work
+//!
+//!  server.rs      opens OM; proposals and views      leader.rs     follows the terms of leadership
+//!  leases.rs      the leader's memory                locations.rs  where containers are
+//!  lock_clock.rs  which time is believed             seal.rs       encrypted secrets, signing keys
+//!  inspect.rs     rows and commands as text          salvage.rs    a stopped OM with a damaged log
 //! ```
 //!
 //! Invariants:
@@ -37,7 +34,6 @@ mod leases;
 mod locations;
 mod lock_clock;
 mod metrics;
-mod prepare;
 mod salvage;
 mod seal;
 mod server;

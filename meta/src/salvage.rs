@@ -16,11 +16,10 @@ use wire::ids::{ContainerId, LeaseId};
 use wire::scm::Lease;
 
 use crate::config::OmConfig;
-use crate::prepare;
 use crate::server::group_config;
 use crate::state::command::{AddLease, Command, EndLeases, Stamp};
 use crate::state::schema::BLOCK;
-use crate::state::{OmState, RowsExt};
+use crate::state::{OmState, RowsExt, lease};
 
 /// An OM that no process has open.
 pub struct StoppedOm(Stopped);
@@ -51,7 +50,7 @@ impl StoppedOm {
     /// # Errors
     /// If the rows cannot be read.
     pub fn leases(&self) -> Result<Vec<Lease>, StoreError> {
-        let of_rows = prepare::leases(&self.0.view()?)?.into_iter().map(|(id, row)| {
+        let of_rows = lease::all(&self.0.view()?)?.into_iter().map(|(id, row)| {
             let (container, generation, first) = (row.container, row.generation, row.first);
             (
                 id,

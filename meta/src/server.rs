@@ -5,20 +5,18 @@
 //!   read:  validate -> Group::read -> rows of the view -> (tokens, locations)
 //! ```
 //!
-//! Every replica runs this service, but only the leader answers. The others do nothing and name the
-//! leader. All members answer `GetGroup`.
-//!
 //! A read of a few rows runs where it is called, because it takes little time. Listings and other
 //! reads of many rows run on a blocking thread, so that they do not delay other tasks.
 //!
-//! Not here: decisions (see `state`), background work (see `workers`).
+//! Not here: handlers (see `calls`), decisions (see `state`), background work (see `workers`).
 
+use std::any::Any;
 use std::io::Read;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use async_trait::async_trait;
-use client::service::{CallError, OmService, ScmService};
+use bytes::Bytes;
+use client::service::{CallError, ScmService};
 use consensus::{
     BackupInfo, Follower, Group, GroupConfig, GroupStatus, Leadership, PeerEndpoint, Priority,
     ProposeError, ReadError, ReadView, RestoreError, SnapshotStream, StoreError, Table,
@@ -30,21 +28,18 @@ use wire::clock;
 use wire::group::MemberRole;
 use wire::host::HostPort;
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, CLOCK_SKEW_MS};
-use wire::om::{OmReply, OmRequest};
 use wire::status::{Failure, Status};
 
-use crate::calls::operator::{self, COUNTED_MAX};
 use crate::config::{DELETE_GRACE_DEFAULT_MS, OmConfig};
 use crate::error::{self, OmError};
 use crate::leader;
 use crate::leases::LeaderMemory;
 use crate::lock_clock::{self, LockClock};
 use crate::metrics::Metrics;
-use crate::prepare;
 use crate::seal::Sealer;
-use crate::state::command::Command;
+use crate::state::command::{Apply, Command};
 use crate::state::schema::WORK;
-use crate::state::{OmState, Reply, Stop, bucket, deletion};
+use crate::state::{COUNTED_MAX, OmState, Output, Reply, RowsExt, Stop, bucket, deletion, lease};
 use crate::workers::{WorkerStatus, Workers};
 
 /// The longest time for which a read token can open a block after the block was freed. Three clocks
@@ -92,6 +87,13 @@ pub struct OmStatus {
     pub awaited: Option<String>,
     /// Status of the background workers.
     pub workers: Vec<WorkerStatus>,
+}
+
+/// A command that is ready for the log.
+struct Proposal {
+    bytes: Bytes,
+    priority: Priority,
+    started_ns: u64,
 }
 
 pub(crate) fn group_config(config: &OmConfig) -> GroupConfig {
@@ -188,7 +190,7 @@ impl Om {
         let fault = |error| self.fault(&error);
         let memory = self.memory.read().clone();
         let view = self.group.view().map_err(fault)?;
-        let leases = prepare::leases(&view).map_err(fault)?;
+        let leases = lease::all(&view).map_err(fault)?;
         let (deletion_backlog_blocks, deletion_oldest_ms) =
             deletion::backlog(&view, COUNTED_MAX).map_err(fault)?;
         Ok(OmStatus {
@@ -198,7 +200,7 @@ impl Om {
             lease_ids_left: leases.iter().map(|(_, row)| row.left()).sum(),
             deletion_backlog_blocks,
             deletion_oldest_ms,
-            queued_work: operator::count(&view, WORK).map_err(fault)? as usize,
+            queued_work: view.count_rows(WORK).map_err(fault)? as usize,
             awaited: memory.awaited(),
             workers: self.workers.status(),
         })
@@ -343,38 +345,49 @@ impl Om {
         self.requests.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn propose(
-        &self,
-        command: impl Into<Command>,
-    ) -> impl Future<Output = Result<Reply, CallError>> + Send {
-        self.propose_with(&command.into(), Priority::Ordinary)
+    pub(crate) fn count_request(&self, call: &'static str) {
+        self.metrics.count_request(call);
+        self.requests.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn propose_freeing(
+    /// Logs a command and returns its output once it is applied.
+    pub(crate) fn propose<C: Apply>(
         &self,
-        command: impl Into<Command>,
-    ) -> impl Future<Output = Result<Reply, CallError>> + Send {
-        self.propose_with(&command.into(), Priority::Freeing)
+        command: C,
+    ) -> impl Future<Output = Result<C::Output, CallError>> + Send {
+        self.propose_with(command, C::PRIORITY)
     }
 
-    /// Encodes the command before the future exists. Otherwise the future would have room for it,
-    /// and with it the answer to every request, also to those that only read.
-    fn propose_with(
+    /// Like [`Self::propose`], for a command whose priority depends on the state.
+    ///
+    /// The command is encoded before the future exists. So the future has no room for it, and its
+    /// code is generated once per type of output.
+    pub(crate) fn propose_with<C: Apply>(
         &self,
-        command: &Command,
+        command: C,
         priority: Priority,
-    ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<'_> {
+    ) -> impl Future<Output = Result<C::Output, CallError>> + Send {
+        self.replicate(self.proposal(&command.into(), priority))
+    }
+
+    fn proposal(&self, command: &Command, priority: Priority) -> Proposal {
         let started_ns = clock::steady_ns();
         let stamp = self.lock_clock.stamp(started_ns, command.commits_key(), || self.has_peers());
-        let bytes = command.encode(stamp);
-        async move {
-            let reply = self.group.propose_with(bytes, priority).await;
-            let reply = reply.map_err(|error| self.propose_error(error))?;
-            self.metrics.command_seconds.record((clock::steady_ns() - started_ns) as f64 / 1e9);
-            match reply {
-                Reply::Rejected(rejection) => Err(rejection.into()),
-                reply => Ok(reply),
-            }
+        Proposal { bytes: command.encode(stamp), priority, started_ns }
+    }
+
+    async fn replicate<O: Output>(&self, proposal: Proposal) -> Result<O, CallError> {
+        let Proposal { bytes, priority, started_ns } = proposal;
+        let reply = self.group.propose_with(bytes, priority).await;
+        let reply = reply.map_err(|error| self.propose_error(error))?;
+        self.metrics.command_seconds.record((clock::steady_ns() - started_ns) as f64 / 1e9);
+
+        match reply {
+            Reply::Rejected(rejection) => Err(rejection.into()),
+            reply => O::from_reply(reply).ok_or_else(|| {
+                Failure::new(Status::Internal, "apply answered another question than was asked")
+                    .into()
+            }),
         }
     }
 
@@ -387,6 +400,14 @@ impl Om {
     /// apply checks their commands again.
     pub(crate) fn applied_view(&self) -> Result<ReadView, Failure> {
         self.group.view().map_err(|error| self.fault(&error))
+    }
+
+    /// Reads a few rows of a linearizable view.
+    pub(crate) async fn read<T>(
+        &self,
+        read: impl FnOnce(&ReadView) -> Result<T, Stop>,
+    ) -> Result<T, CallError> {
+        read(&*self.view().await?).map_err(|stop| self.stop_error(stop))
     }
 
     /// Runs a read on a blocking thread, unless it is short.
@@ -402,10 +423,12 @@ impl Om {
         if is_short {
             return read(&view).map_err(|stop| self.stop_error(stop));
         }
-        let outcome = task::spawn_blocking(move || read(&view)).await;
-        outcome
-            .map_err(|_| Failure::new(Status::Internal, "a read has died"))?
-            .map_err(|stop| self.stop_error(stop))
+
+        // The result's type is erased, because tokio generates much code for each type of task.
+        let task = task::spawn_blocking(move || Ok(Box::new(read(&view)?) as Box<dyn Any + Send>));
+        let outcome = task.await.map_err(|_| Failure::new(Status::Internal, "a read has died"))?;
+        let result = outcome.map_err(|stop| self.stop_error(stop))?;
+        Ok(*result.downcast().expect("the task boxed this type"))
     }
 }
 
@@ -415,49 +438,4 @@ fn has_peers(group: &Group<OmState>) -> bool {
 
 fn new_memory(term: u64, scm: &Arc<dyn ScmService>, config: &OmConfig) -> LeaderMemory {
     LeaderMemory::new(term, scm.clone(), &config.replications, config.block_bytes_max)
-}
-
-/// The error for a reply of apply that does not fit the command.
-pub(crate) fn unexpected() -> CallError {
-    Failure::new(Status::Internal, "apply answered another question than was asked").into()
-}
-
-/// Part of a planted bug: followers answer listings.
-fn is_listed_by_followers(request: &OmRequest) -> bool {
-    matches!(request, OmRequest::ListKeys(_)) && wire::planted::list_from_follower()
-}
-
-#[async_trait]
-impl OmService for Om {
-    async fn handle(&self, mut request: OmRequest) -> Result<OmReply, CallError> {
-        self.metrics.count_request(request.name());
-        self.requests.fetch_add(1, Ordering::Relaxed);
-        prepare::validate(&mut request)?;
-        if let OmRequest::GetGroup(_) = request {
-            let info = self.group.info();
-            // A replica that waits to be added, or was removed, does not know the group. The caller
-            // must ask another one.
-            if !info.is_of_a_member() {
-                self.leading()?;
-            }
-            return Ok(OmReply::GetGroup(info));
-        }
-        let memory = match self.leading() {
-            Err(_) if is_listed_by_followers(&request) => self.memory.read().clone(),
-            leading => leading?,
-        };
-        if let Some(write_id) = request.write_id() {
-            memory.touch(write_id.session);
-        }
-        let outcome = self.answer(&memory, request).await;
-        match &outcome {
-            Ok(_) => {}
-            Err(CallError::Rejected(_)) => self.metrics.rejections.increment(1),
-            Err(CallError::Failed(failure)) => {
-                self.metrics.failures.increment(1);
-                tracing::debug!(%failure, "a request got no answer");
-            }
-        }
-        outcome
-    }
 }

@@ -8,9 +8,14 @@
 //! ```
 //!
 //! A caller writes `om.call(GetBucket { .. })` and gets a `BucketInfo`. Transports and servers only
-//! see enums such as [`crate::om::OmRequest`], so they need no code for each call. To add a call,
-//! write its structs, its line in the service's declaration, and the function of the service that
-//! answers it.
+//! see enums such as [`crate::om::OmRequest`], so they need no code for each call. A server passes
+//! the enum to its `dispatch`, which compiles only if there is a [`Handler`] for every call.
+
+/// Answers the call `C` with its reply `R`, or fails with `E`.
+pub trait Handler<C, R, E> {
+    /// Answers one request.
+    fn handle(self, request: C) -> impl Future<Output = Result<R, E>> + Send;
+}
 
 /// Declares the calls of a service. Creates an enum of requests, an enum of replies and a trait for
 /// calls.
@@ -23,7 +28,7 @@ macro_rules! service_calls {
     ) => {
         $(#[$request_doc])*
         #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-        #[allow(clippy::large_enum_variant, reason = "requests are made and consumed once; boxing would cost a call more")]
+        #[allow(clippy::large_enum_variant, reason = "made once and consumed at once")]
         pub enum $request {
             $(#[doc = concat!("See [`", stringify!($name), "`].")] $name($name),)+
         }
@@ -44,11 +49,23 @@ macro_rules! service_calls {
             pub fn write_id(&self) -> Option<$crate::ids::WriteId> {
                 match self { $(Self::$name(request) => $crate::call::write_id!($kind request),)+ }
             }
+
+            /// Passes the request to the handler of its call.
+            pub fn dispatch<H, E>(self, server: H) -> impl Future<Output = Result<$reply, E>> + Send
+            where
+                H: Send $(+ $crate::call::Handler<$name, $answer, E>)+,
+            {
+                async move {
+                    match self {
+                        $(Self::$name(request) => server.handle(request).await.map($reply::$name),)+
+                    }
+                }
+            }
         }
 
         $(#[$reply_doc])*
         #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-        #[allow(clippy::large_enum_variant, reason = "replies are made and consumed once; boxing would cost a call more")]
+        #[allow(clippy::large_enum_variant, reason = "made once and consumed at once")]
         pub enum $reply {
             $(#[doc = concat!("Answer to [`", stringify!($name), "`].")] $name($answer),)+
         }

@@ -2,7 +2,7 @@
 //! no tokio.
 
 pub mod block;
-mod call;
+pub mod call;
 pub mod checksum;
 pub mod chunk;
 pub mod clock;

@@ -18,6 +18,7 @@
 use std::fmt::{self, Display};
 
 use rmp_serde::Deserializer;
+use rmp_serde::decode::ReadRefReader;
 use serde::{Deserialize, Serialize};
 
 /// Why a value cannot be decoded.
@@ -55,7 +56,7 @@ pub fn encode_to<T: Serialize + ?Sized>(bytes: &mut Vec<u8>, value: &T) {
 /// # Errors
 /// Fails if it is not a valid `T`.
 pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Error> {
-    T::deserialize(&mut Deserializer::from_read_ref(bytes)).map_err(Error)
+    Decoder::new(bytes).read()
 }
 
 /// Decodes the two values at the start of `bytes`.
@@ -67,9 +68,26 @@ where
     T: Deserialize<'de>,
     U: Deserialize<'de>,
 {
-    let mut decoder = Deserializer::from_read_ref(bytes);
-    let first = T::deserialize(&mut decoder).map_err(Error)?;
-    Ok((first, U::deserialize(&mut decoder).map_err(Error)?))
+    let mut decoder = Decoder::new(bytes);
+    Ok((decoder.read()?, decoder.read()?))
+}
+
+/// Decodes values that follow one another.
+pub struct Decoder<'de>(Deserializer<ReadRefReader<'de, [u8]>>);
+
+impl<'de> Decoder<'de> {
+    /// Begins at the start of `bytes`.
+    pub fn new(bytes: &'de [u8]) -> Self {
+        Self(Deserializer::from_read_ref(bytes))
+    }
+
+    /// Decodes the next value.
+    ///
+    /// # Errors
+    /// Like [`decode`].
+    pub fn read<T: Deserialize<'de>>(&mut self) -> Result<T, Error> {
+        T::deserialize(&mut self.0).map_err(Error)
+    }
 }
 
 /// The initial capacity of the buffer, in bytes. It is enough for a short message.

@@ -1,5 +1,5 @@
 //! Tells operators which times disagree with the leader's clock, and whether anything waits for a
-//! confirmation.
+//! confirmation. Also takes that confirmation.
 //!
 //! A single server that was off for the night does not believe its clock. That deserves a warning
 //! only if a retention has ended or a lifecycle rule has become due in the time that is in doubt.
@@ -9,16 +9,22 @@
 
 use std::ops::ControlFlow;
 
+use client::service::CallError;
 use consensus::{ReadView, StoreError};
+use platform::task;
 use wire::clock::{self, UnixMs};
 use wire::ids::BucketId;
 use wire::lifecycle::Lifecycle;
 use wire::limits::CLOCK_SKEW_MS;
 use wire::om::LIFECYCLE;
-use wire::operator::ClockReport;
+use wire::operator::{ClockReport, ConfirmTime, TimeConfirmed};
+use wire::status::{Failure, Status};
 
+use super::Handle;
 use crate::config::OmConfig;
+use crate::leases::LeaderMemory;
 use crate::lock_clock::LockClock;
+use crate::server::Om;
 use crate::state::lifecycle::Search;
 use crate::state::schema::{
     BUCKET, BucketRow, ClockRow, KEY, KeyRow, META, META_CLOCK, SearchPlace, VERSION, VersionRow,
@@ -28,6 +34,22 @@ use crate::state::{RowsExt, bucket_config, end_of};
 
 /// Maximum number of rows that are read in the search. Status is asked often.
 const ROWS_MAX: usize = 10_000;
+
+impl Handle for ConfirmTime {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<TimeConfirmed, CallError> {
+        let clock = om.lock_clock().clone();
+        let confirmed = task::spawn_blocking(move || clock.confirm()).await;
+        let confirmed =
+            confirmed.map_err(|_| Failure::new(Status::Internal, "the confirmation has died"))?;
+        let now_ms = confirmed.map_err(|error| {
+            Failure::new(Status::Internal, format!("the time cannot be written: {error}"))
+        })?;
+
+        om.propose(self).await?;
+        tracing::info!(now_ms, "an operator confirmed the time");
+        Ok(TimeConfirmed { now_ms })
+    }
+}
 
 /// Compares the wall clock with the times that OM knows.
 pub(crate) fn report(

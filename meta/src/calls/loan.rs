@@ -9,16 +9,16 @@ use std::time::Duration;
 use client::service::CallError;
 use wire::block::Replication;
 use wire::ids::{ContainerId, DatanodeId, LeaseId, SessionId};
-use wire::om::{DegradeBlocks, Loan, Rejection, RenewSession, TakeLoan};
+use wire::om::{DegradeBlocks, EndSession, Loan, OpenSession, Rejection, RenewSession, TakeLoan};
 use wire::scm::{DegradeContainer, Degraded};
 use wire::status::{Failure, Status};
 
+use super::Handle;
 use crate::leases::LeaderMemory;
-use crate::prepare;
-use crate::server::{Om, unexpected};
-use crate::state::command;
+use crate::server::Om;
+use crate::state::RowsExt;
 use crate::state::schema::{SESSION, SessionRow};
-use crate::state::{Reply, RowsExt};
+use crate::state::{Lent, command, lease};
 use crate::workers;
 
 /// How long a call for a loan waits for a lease. After that the caller is told to try again.
@@ -27,69 +27,108 @@ const LEASE_WAIT: Duration = Duration::from_secs(2);
 /// lease is used.
 const AROUND_WAIT: Duration = Duration::from_secs(1);
 
-impl Om {
-    async fn check_session(&self, session: SessionId) -> Result<(), CallError> {
-        let view = self.view().await?;
-        let row: Option<SessionRow> =
-            view.row(SESSION, &session.to_be_bytes()).map_err(|error| self.store_error(&error))?;
-        if row.is_none_or(|row| row.is_ended) {
-            Err(Rejection::SessionEnded.into())
-        } else {
-            Ok(())
-        }
+impl Handle for OpenSession {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<SessionId, CallError> {
+        let Self { nonce, gateway } = self;
+        let session = om.propose(command::OpenSession { nonce, gateway }).await?;
+        memory.touch(session);
+        Ok(session)
     }
+}
 
-    pub(crate) async fn renew(
-        &self,
-        memory: &LeaderMemory,
-        request: RenewSession,
-    ) -> Result<(), CallError> {
-        self.check_session(request.session).await?;
-        memory.touch(request.session);
+impl Handle for RenewSession {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<(), CallError> {
+        om.check_session(self.session).await?;
+        memory.touch(self.session);
         Ok(())
     }
+}
 
-    pub(crate) async fn take_loan(
-        &self,
-        memory: &LeaderMemory,
-        request: TakeLoan,
-    ) -> Result<Loan, CallError> {
-        let avoid: BTreeSet<_> = request.avoid.iter().copied().collect();
-        let avoid_datanodes: BTreeSet<_> = request.avoid_datanodes.iter().copied().collect();
+impl Handle for EndSession {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
+        om.propose(command::EndSession { session: self.session }).await
+    }
+}
+
+impl Handle for TakeLoan {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Loan, CallError> {
+        let avoid: BTreeSet<_> = self.avoid.iter().copied().collect();
+        let avoid_datanodes: BTreeSet<_> = self.avoid_datanodes.iter().copied().collect();
         if !avoid_datanodes.is_empty()
             && let Some(lease) =
-                self.lease_around(memory, request.replication, &avoid, &avoid_datanodes).await?
-            && let Some(loan) = self.lend(memory, &request, lease).await?
+                om.lease_around(memory, self.replication, &avoid, &avoid_datanodes).await?
+            && let Some(loan) = om.lend(memory, &self, lease).await?
         {
             return Ok(loan);
         }
+
         let mut changed = memory.subscribe();
         let mut has_asked = false;
-        let patience = tokio::time::sleep(LEASE_WAIT);
-        tokio::pin!(patience);
+        let timeout = tokio::time::sleep(LEASE_WAIT);
+        tokio::pin!(timeout);
         loop {
             changed.mark_seen();
-            if let Some(lease) =
-                self.choose_lease(request.replication, &avoid, &BTreeSet::new()).await?
+            if let Some(lease) = om.choose_lease(self.replication, &avoid, &BTreeSet::new()).await?
                 && memory.check_token_keys().is_ok()
             {
-                match self.lend(memory, &request, lease).await? {
+                match om.lend(memory, &self, lease).await? {
                     Some(loan) => return Ok(loan),
                     // Another gateway took the last ids, so choose again.
                     None => continue,
                 }
             }
-            let awaited = memory.awaited_of(request.replication);
+
+            let awaited = memory.awaited_of(self.replication);
             if has_asked && awaited.is_some_and(|awaited| awaited.status == Status::DiskFull) {
-                return Err(no_lease(memory, request.replication).into());
+                return Err(no_lease(memory, self.replication).into());
             }
             has_asked = true;
-            memory.want(request.replication, &avoid);
+            memory.want(self.replication, &avoid);
             tokio::select! {
                 biased;
                 _ = changed.changed() => {}
-                () = &mut patience => return Err(no_lease(memory, request.replication).into()),
+                () = &mut timeout => return Err(no_lease(memory, self.replication).into()),
             }
+        }
+    }
+}
+
+/// Asks SCM to degrade a container and ends its leases, so that no new loan comes from it.
+/// Existing loans keep their ids, because blocks that the remaining replicas acknowledged may
+/// still be committed. OM itself stores nothing about replicas.
+impl Handle for DegradeBlocks {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Degraded, CallError> {
+        om.check_session(self.session).await?;
+        let Self { container, generation, acknowledged, failed, .. } = self;
+        let degraded =
+            memory.call(DegradeContainer { container, generation, acknowledged, failed }).await?;
+        memory.forget_location(container);
+
+        if degraded == Degraded::Accepted {
+            let leases = lease::all(&om.applied_view()?).map_err(|error| om.store_error(&error))?;
+            let open = leases.iter().filter(|(_, row)| row.container == container && !row.is_ended);
+            let leases: Vec<LeaseId> = open.map(|(id, _)| *id).collect();
+            if !leases.is_empty() {
+                tracing::info!(%container, ?leases, "leases end: replicas of their container were left out");
+                // If this command is not logged, the next comparison with SCM ends the leases.
+                if let Err(error) = om.propose(command::EndLeases { leases }).await {
+                    tracing::info!(%container, %error, "the leases of a degraded container are not ended yet");
+                }
+            }
+            memory.wanted.notify_one();
+        }
+        Ok(degraded)
+    }
+}
+
+impl Om {
+    async fn check_session(&self, session: SessionId) -> Result<(), CallError> {
+        let row =
+            self.read(|view| Ok(view.row::<SessionRow>(SESSION, &session.to_be_bytes())?)).await?;
+        if row.is_none_or(|row| row.is_ended) {
+            Err(Rejection::SessionEnded.into())
+        } else {
+            Ok(())
         }
     }
 
@@ -99,10 +138,9 @@ impl Om {
         avoid: &BTreeSet<ContainerId>,
         avoid_datanodes: &BTreeSet<DatanodeId>,
     ) -> Result<Option<LeaseId>, CallError> {
-        let view = self.view().await?;
-        let leases = prepare::leases(&view).map_err(|error| self.store_error(&error))?;
-        let wanted = prepare::Wanted { replication, avoid, avoid_datanodes };
-        Ok(prepare::choose_lease(&leases, &wanted, wire::random::u64()))
+        let leases = self.read(|view| Ok(lease::all(view)?)).await?;
+        let filter = lease::LeaseFilter { replication, avoid, avoid_datanodes };
+        Ok(lease::choose(&leases, &filter, wire::random::u64()))
     }
 
     /// Returns a lease whose pipeline has none of these datanodes, if there is one or SCM can grant
@@ -140,52 +178,11 @@ impl Om {
         lease: LeaseId,
     ) -> Result<Option<Loan>, CallError> {
         let command = command::TakeLoan { context: request.context, lease, count: request.count };
-        match self.propose(command).await? {
-            Reply::Lent(lent) => {
-                let token = memory.write_token(&lent, request.context.session)?;
-                Ok(Some(Loan {
-                    id: lent.id,
-                    container: lent.container,
-                    generation: lent.generation,
-                    first: lent.first,
-                    count: lent.count,
-                    pipeline: lent.pipeline,
-                    token,
-                }))
-            }
-            Reply::LeaseExhausted => Ok(None),
-            _ => Err(unexpected()),
-        }
-    }
+        let Some(lent) = self.propose(command).await? else { return Ok(None) };
 
-    /// Asks SCM to degrade a container and ends its leases, so that no new loan comes from it.
-    /// Existing loans keep their ids, because blocks that the remaining replicas acknowledged may
-    /// still be committed. OM itself stores nothing about replicas.
-    pub(crate) async fn degrade_blocks(
-        &self,
-        memory: &LeaderMemory,
-        request: DegradeBlocks,
-    ) -> Result<Degraded, CallError> {
-        self.check_session(request.session).await?;
-        let DegradeBlocks { container, generation, acknowledged, failed, .. } = request;
-        let degraded =
-            memory.call(DegradeContainer { container, generation, acknowledged, failed }).await?;
-        memory.forget_location(container);
-        if degraded == Degraded::Accepted {
-            let leases =
-                prepare::leases(&self.applied_view()?).map_err(|error| self.store_error(&error))?;
-            let open = leases.iter().filter(|(_, row)| row.container == container && !row.is_ended);
-            let leases: Vec<LeaseId> = open.map(|(id, _)| *id).collect();
-            if !leases.is_empty() {
-                tracing::info!(%container, ?leases, "leases end: replicas of their container were left out");
-                // If this command is not logged, the next comparison with SCM ends the leases.
-                if let Err(error) = self.propose_freeing(command::EndLeases { leases }).await {
-                    tracing::info!(%container, %error, "the leases of a degraded container are not ended yet");
-                }
-            }
-            memory.wanted.notify_one();
-        }
-        Ok(degraded)
+        let token = memory.write_token(&lent, request.context.session)?;
+        let Lent { id, container, generation, first, count, pipeline } = lent;
+        Ok(Some(Loan { id, container, generation, first, count, pipeline, token }))
     }
 }
 

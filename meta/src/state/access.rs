@@ -8,15 +8,15 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use consensus::{Priority, Rows, StoreError};
 use wire::om::{KeyOrigin, Rejection, UserInfo, UserName};
 
-use crate::state::command::PutUser;
+use crate::state::command::{Apply, PutUser, RetainAccessKeys};
 use crate::state::schema::{
     ACCESS, ACCESS_KEY, ACCESS_USER, AccessKeyRow, META, META_ACCESS_VERSION, UserRow,
     access_row_key, decode,
 };
-use crate::state::{Current, Reply, RowsExt, Stop, Txn, end_of};
+use crate::state::{Current, RowsExt, Stop, Txn, end_of};
 
 /// Maximum number of access keys that one command drops.
 const DROPPED_MAX: usize = 400;
@@ -128,35 +128,46 @@ pub(crate) fn others(rows: &impl Rows, access_keys: &[String]) -> Result<Vec<Vec
 
 /// Creates or replaces a user and its key. Other keys of the user become stale only if the user
 /// itself changes.
-pub(crate) fn put_user(txn: &mut Txn<'_, '_>, command: PutUser) -> Result<Reply, StoreError> {
-    let access_version = raise_version(txn)?;
-    let user_key = access_row_key(ACCESS_USER, &command.user.id.0);
-    let known = txn.row::<UserRow>(ACCESS, &user_key)?;
-    let row = AccessKeyRow {
-        user: command.user.id.clone(),
-        nonce: command.nonce,
-        sealed: command.sealed,
-        origin: command.origin,
-        access_version,
-    };
-    if known.is_none_or(|known| known.into_info() != command.user) {
-        txn.put(ACCESS, &user_key, &UserRow::new(command.user, access_version))?;
+impl Apply for PutUser {
+    type Output = ();
+    // Users must be able to sign in and delete when the disk is full.
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let access_version = raise_version(txn)?;
+        let user_key = access_row_key(ACCESS_USER, &self.user.id.0);
+        let known = txn.row::<UserRow>(ACCESS, &user_key)?;
+        let row = AccessKeyRow {
+            user: self.user.id.clone(),
+            nonce: self.nonce,
+            sealed: self.sealed,
+            origin: self.origin,
+            access_version,
+        };
+        if known.is_none_or(|known| known.into_info() != self.user) {
+            txn.put(ACCESS, &user_key, &UserRow::new(self.user, access_version))?;
+        }
+        txn.put(ACCESS, &access_row_key(ACCESS_KEY, &self.access_key), &row)?;
+        Ok(())
     }
-    txn.put(ACCESS, &access_row_key(ACCESS_KEY, &command.access_key), &row)?;
-    Ok(Reply::Done)
 }
 
 /// Drops access keys that the configuration no longer names.
-pub(crate) fn retain(txn: &mut Txn<'_, '_>, access_keys: &[String]) -> Result<Reply, StoreError> {
-    let dropped = others(txn, access_keys)?;
-    if dropped.is_empty() {
-        return Ok(Reply::Done);
+impl Apply for RetainAccessKeys {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let dropped = others(txn, &self.access_keys)?;
+        if dropped.is_empty() {
+            return Ok(());
+        }
+        for row_key in &dropped {
+            txn.delete(ACCESS, row_key)?;
+        }
+        raise_version(txn)?;
+        Ok(())
     }
-    for row_key in &dropped {
-        txn.delete(ACCESS, row_key)?;
-    }
-    raise_version(txn)?;
-    Ok(Reply::Done)
 }
 
 fn raise_version(txn: &mut Txn<'_, '_>) -> Result<u64, StoreError> {

@@ -16,24 +16,25 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use consensus::{Priority, Rows, StoreError};
 use wire::ids::BucketId;
 use wire::limits::BUCKETS_PER_OWNER_MAX;
 use wire::names::{BucketName, S3_VOLUME, VolumeName};
 use wire::om::{
     BucketInfo, BucketPage, BucketRef, BucketSettings, CreateBucket, DeleteBucket, GetBucket,
     ListBuckets, NewBucketOptions, ObjectLock, Rejection, SetBucketVersioning, SetObjectLock,
-    UserId, Versioning,
+    UserId, Versioning, WriteContext,
 };
 use wire::operator::{Quota, SetDefaultReplication};
 use wire::version_id::VersionIdKey;
 
+use crate::state::command::{Apply, DirectCall, InitDefaults};
 use crate::state::schema::{
     BUCKET, BUCKET_ID, BucketRow, DefaultsRow, KEY, META, META_DEFAULTS, META_VERSION_ID_KEY,
     OWNER, UPLOAD, VERSION, Work, bucket_of_row_key, bucket_row_key, corrupt, owner_row_key,
 };
 use crate::state::{
-    Bucket, Current, Reply, RowsExt, Stop, Txn, access, after, bucket_config, end_of, upload_usage,
+    Bucket, Current, RowsExt, Stop, Txn, access, after, bucket_config, end_of, upload_usage,
     volume, work,
 };
 
@@ -148,40 +149,45 @@ pub(crate) fn get(
     Ok(BucketInfo { source, ..row.info(name.clone(), current.defaults) })
 }
 
-pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateBucket) -> Result<Reply, Stop> {
-    access::check(
-        txn,
-        txn.current,
-        &command.authority.access_key,
-        command.authority.access_version,
-    )?;
-    if let Some(row) = row(txn, &s3_volume(), &command.name)? {
-        return Err(Rejection::BucketExists { owner: row.owner.id }.into());
+impl Apply for CreateBucket {
+    type Output = BucketInfo;
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
     }
-    let mut settings = BucketSettings::default();
-    let NewBucketOptions { lock, documents } = command.options;
-    if let Some(id_key) = lock {
-        settings.versioning =
-            Some(Versioning { is_enabled: true, id_key: version_id_key(txn, id_key)? });
-        settings.lock = Some(ObjectLock::default());
+
+    fn apply(self, txn: &mut Txn) -> Result<BucketInfo, Stop> {
+        access::check(txn, txn.current, &self.authority.access_key, self.authority.access_version)?;
+        if let Some(row) = row(txn, &s3_volume(), &self.name)? {
+            return Err(Rejection::BucketExists { owner: row.owner.id }.into());
+        }
+        let mut settings = BucketSettings::default();
+        let NewBucketOptions { lock, documents } = self.options;
+        if let Some(id_key) = lock {
+            settings.versioning =
+                Some(Versioning { is_enabled: true, id_key: version_id_key(txn, id_key)? });
+            settings.lock = Some(ObjectLock::default());
+        }
+        for (kind, document) in documents {
+            bucket_config::add(txn, BucketId(txn.index), &mut settings, kind, document)?;
+        }
+        let row = BucketRow {
+            id: BucketId(txn.index),
+            owner: self.owner,
+            created_ms: txn.now_ms,
+            location: self.location,
+            config_version: 1,
+            replication: None,
+            quota: Quota::default(),
+            source: None,
+            settings,
+        };
+        add(txn, &s3_volume(), &self.name, &row)?;
+        Ok(row.info(self.name, txn.current.defaults))
     }
-    for (kind, document) in documents {
-        bucket_config::add(txn, BucketId(txn.index), &mut settings, kind, document)?;
-    }
-    let row = BucketRow {
-        id: BucketId(txn.index),
-        owner: command.owner,
-        created_ms: txn.now_ms,
-        location: command.location,
-        config_version: 1,
-        replication: None,
-        quota: Quota::default(),
-        source: None,
-        settings,
-    };
-    add(txn, &s3_volume(), &command.name, &row)?;
-    Ok(Reply::Bucket(row.info(command.name, txn.current.defaults)))
 }
+
+impl DirectCall for CreateBucket {}
 
 /// Returns the cluster's key of version ids, which is `drawn` if there was none yet.
 fn version_id_key(txn: &mut Txn<'_, '_>, drawn: VersionIdKey) -> Result<VersionIdKey, StoreError> {
@@ -192,34 +198,51 @@ fn version_id_key(txn: &mut Txn<'_, '_>, drawn: VersionIdKey) -> Result<VersionI
     Ok(drawn)
 }
 
-/// Applies `SetBucketVersioning`. A bucket with an object lock stays versioned.
-pub(crate) fn set_versioning(
-    txn: &mut Txn<'_, '_>,
-    command: &SetBucketVersioning,
-) -> Result<Reply, Stop> {
-    let (bucket, mut row) = check_row(txn, txn.current, &command.bucket)?;
-    let SetBucketVersioning { is_enabled, id_key, .. } = *command;
-    if !is_enabled && bucket.lock.is_some() {
-        return Err(Rejection::WrongVersioning.into());
+/// A bucket with an object lock stays versioned.
+impl Apply for SetBucketVersioning {
+    type Output = ();
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
     }
-    let versioning = Some(Versioning { is_enabled, id_key: version_id_key(txn, id_key)? });
-    if row.settings.versioning != versioning {
-        row.settings.versioning = versioning;
-        put_changed(txn, &bucket, row)?;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let (bucket, mut row) = check_row(txn, txn.current, &self.bucket)?;
+        let Self { is_enabled, id_key, .. } = self;
+        if !is_enabled && bucket.lock.is_some() {
+            return Err(Rejection::WrongVersioning.into());
+        }
+        let versioning = Some(Versioning { is_enabled, id_key: version_id_key(txn, id_key)? });
+        if row.settings.versioning != versioning {
+            row.settings.versioning = versioning;
+            put_changed(txn, &bucket, row)?;
+        }
+        Ok(())
     }
-    Ok(Reply::Done)
 }
 
-/// Applies `SetObjectLock`. The bucket must be versioned.
-pub(crate) fn set_lock(txn: &mut Txn<'_, '_>, command: &SetObjectLock) -> Result<Reply, Stop> {
-    let (bucket, mut row) = check_row(txn, txn.current, &command.bucket)?;
-    if !row.settings.is_versioning_enabled() {
-        return Err(Rejection::WrongVersioning.into());
+impl DirectCall for SetBucketVersioning {}
+
+/// The bucket must be versioned.
+impl Apply for SetObjectLock {
+    type Output = ();
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
     }
-    row.settings.lock = Some(command.lock);
-    put_changed(txn, &bucket, row)?;
-    Ok(Reply::Done)
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let (bucket, mut row) = check_row(txn, txn.current, &self.bucket)?;
+        if !row.settings.is_versioning_enabled() {
+            return Err(Rejection::WrongVersioning.into());
+        }
+        row.settings.lock = Some(self.lock);
+        put_changed(txn, &bucket, row)?;
+        Ok(())
+    }
 }
+
+impl DirectCall for SetObjectLock {}
 
 /// Writes a bucket's changed row, and tells callers that know the old one to ask again.
 pub(crate) fn put_changed(
@@ -254,13 +277,24 @@ pub(crate) fn add(
     Ok(txn.put(BUCKET, &row_key, row)?)
 }
 
-/// Applies `DeleteBucket`. If the name is that of a link, only the link is deleted. A bucket must
+/// If the name is that of a link, only the link is deleted. A bucket must
 /// have no keys.
-pub(crate) fn delete(txn: &mut Txn<'_, '_>, command: &DeleteBucket) -> Result<Reply, Stop> {
-    check(txn, txn.current, &command.bucket)?;
-    let row = row(txn, &s3_volume(), &command.bucket.name)?.ok_or(Rejection::NoSuchBucket)?;
-    remove(txn, &s3_volume(), &command.bucket.name, &row)
+impl Apply for DeleteBucket {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
+    }
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        check(txn, txn.current, &self.bucket)?;
+        let row = row(txn, &s3_volume(), &self.bucket.name)?.ok_or(Rejection::NoSuchBucket)?;
+        remove(txn, &s3_volume(), &self.bucket.name, &row)
+    }
 }
+
+impl DirectCall for DeleteBucket {}
 
 /// Deletes a link, or a bucket without keys and its documents. Unfinished uploads are queued for
 /// deletion.
@@ -269,7 +303,7 @@ pub(crate) fn remove(
     volume: &VolumeName,
     name: &BucketName,
     row: &BucketRow,
-) -> Result<Reply, Stop> {
+) -> Result<(), Stop> {
     let prefix = row.id.to_be_bytes();
     if row.source.is_none() {
         if !is_empty_range(txn, KEY, &prefix)? || !is_empty_range(txn, VERSION, &prefix)? {
@@ -290,30 +324,33 @@ pub(crate) fn remove(
     }
     volume::remove_bucket(txn, volume)?;
     txn.delete(BUCKET, &bucket_row_key(volume.as_str(), name.as_str()))?;
-    Ok(Reply::Done)
+    Ok(())
 }
 
-/// Applies `SetDefaultReplication` to one bucket or to the cluster. A change raises the
+/// Applies to one bucket or to the cluster. A change raises the
 /// configuration version of that bucket, or of all buckets.
-pub(crate) fn set_replication(
-    txn: &mut Txn<'_, '_>,
-    command: SetDefaultReplication,
-) -> Result<Reply, Stop> {
-    let Some(name) = command.bucket else {
-        let Some(replication) = command.replication else {
-            let message = "the cluster's default replication cannot be left open";
-            return Err(Rejection::Invalid(message.to_owned()).into());
+impl Apply for SetDefaultReplication {
+    type Output = ();
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let Some(name) = self.bucket else {
+            let Some(replication) = self.replication else {
+                let message = "the cluster's default replication cannot be left open";
+                return Err(Rejection::Invalid(message.to_owned()).into());
+            };
+            set_defaults(txn, replication)?;
+            return Ok(());
         };
-        set_defaults(txn, replication)?;
-        return Ok(Reply::Done);
-    };
-    let (bucket, mut row) = resolve(txn, s3_volume(), name)?;
-    if row.replication != command.replication {
-        row.replication = command.replication;
-        put_changed(txn, &bucket, row)?;
+        let (bucket, mut row) = resolve(txn, s3_volume(), name)?;
+        if row.replication != self.replication {
+            row.replication = self.replication;
+            put_changed(txn, &bucket, row)?;
+        }
+        Ok(())
     }
-    Ok(Reply::Done)
 }
+
+impl DirectCall for SetDefaultReplication {}
 
 fn set_defaults(
     txn: &mut Txn<'_, '_>,
@@ -333,14 +370,15 @@ fn set_defaults(
 }
 
 /// Sets the cluster's defaults from the configuration, unless they were set before.
-pub(crate) fn init_defaults(
-    txn: &mut Txn<'_, '_>,
-    replication: wire::block::Replication,
-) -> Result<Reply, StoreError> {
-    if !txn.contains(META, META_DEFAULTS)? {
-        set_defaults(txn, replication)?;
+impl Apply for InitDefaults {
+    type Output = ();
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        if !txn.contains(META, META_DEFAULTS)? {
+            set_defaults(txn, self.replication)?;
+        }
+        Ok(())
     }
-    Ok(Reply::Done)
 }
 
 /// Answers `ListBuckets` for one owner. A link shows the bucket that it leads to, or itself if that

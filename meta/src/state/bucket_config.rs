@@ -11,14 +11,17 @@
 //!
 //! Not here: what the documents say (gateway).
 
-use consensus::{Rows, StoreError};
+use consensus::{Priority, Rows, StoreError};
 use serde_bytes::ByteBuf;
 use wire::ids::BucketId;
 use wire::limits::BUCKET_DOCUMENTS_MAX;
-use wire::om::{BucketSettings, ConfigKind, DeleteBucketConfig, PutBucketConfig, Rejection};
+use wire::om::{
+    BucketSettings, ConfigKind, DeleteBucketConfig, PutBucketConfig, Rejection, WriteContext,
+};
 
+use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{BUCKET_CONFIG, BucketRow, DocumentRow, document_row_key};
-use crate::state::{Reply, RowsExt, Stop, Txn, bucket};
+use crate::state::{RowsExt, Stop, Txn, bucket};
 
 /// Answers `GetBucketConfig`.
 pub(crate) fn get(
@@ -30,16 +33,26 @@ pub(crate) fn get(
     Ok(row.map(|row| row.document))
 }
 
-pub(crate) fn put(txn: &mut Txn<'_, '_>, command: PutBucketConfig) -> Result<Reply, Stop> {
-    let (bucket, mut row) = bucket::check_row(txn, txn.current, &command.bucket)?;
-    if get(txn, bucket.id, &command.kind)?.as_ref() == Some(&command.document) {
-        // The configuration keeps its version, so no gateway has to decide again.
-        return Ok(Reply::Done);
+impl Apply for PutBucketConfig {
+    type Output = ();
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
     }
-    add(txn, bucket.id, &mut row.settings, command.kind, command.document)?;
-    bucket::put_changed(txn, &bucket, row)?;
-    Ok(Reply::Done)
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let (bucket, mut row) = bucket::check_row(txn, txn.current, &self.bucket)?;
+        if get(txn, bucket.id, &self.kind)?.as_ref() == Some(&self.document) {
+            // The configuration keeps its version, so no gateway has to decide again.
+            return Ok(());
+        }
+        add(txn, bucket.id, &mut row.settings, self.kind, self.document)?;
+        bucket::put_changed(txn, &bucket, row)?;
+        Ok(())
+    }
 }
+
+impl DirectCall for PutBucketConfig {}
 
 /// Stores a document, and notes it in the settings, which the caller writes to the bucket's row.
 pub(crate) fn add(
@@ -61,16 +74,27 @@ pub(crate) fn add(
     Ok(())
 }
 
-pub(crate) fn delete(txn: &mut Txn<'_, '_>, command: &DeleteBucketConfig) -> Result<Reply, Stop> {
-    let (bucket, mut row) = bucket::check_row(txn, txn.current, &command.bucket)?;
-    let Ok(at) = row.settings.documents.binary_search(&command.kind) else {
-        return Ok(Reply::Done);
-    };
-    row.settings.documents.remove(at);
-    txn.delete(BUCKET_CONFIG, &document_row_key(bucket.id, &command.kind))?;
-    bucket::put_changed(txn, &bucket, row)?;
-    Ok(Reply::Done)
+impl Apply for DeleteBucketConfig {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
+    }
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let (bucket, mut row) = bucket::check_row(txn, txn.current, &self.bucket)?;
+        let Ok(at) = row.settings.documents.binary_search(&self.kind) else {
+            return Ok(());
+        };
+        row.settings.documents.remove(at);
+        txn.delete(BUCKET_CONFIG, &document_row_key(bucket.id, &self.kind))?;
+        bucket::put_changed(txn, &bucket, row)?;
+        Ok(())
+    }
 }
+
+impl DirectCall for DeleteBucketConfig {}
 
 /// Deletes all documents of a bucket that is being deleted. These are at most
 /// `BUCKET_DOCUMENTS_MAX` rows.

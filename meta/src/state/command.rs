@@ -7,9 +7,10 @@
 //! Apply sees neither random numbers nor settings, so the command contains all that its decisions
 //! depend on.
 //!
-//! Not here: what a command does (see `state`).
+//! Not here: what a command does (see its `impl Apply` in the file of its topic).
 
 use bytes::Bytes;
+use consensus::{Priority, StoreError};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use wire::block::Replication;
@@ -18,12 +19,12 @@ use wire::host::HostPort;
 use wire::ids::{
     BlockId, BucketId, ContainerId, LeaseId, LocalId, SessionId, VersionOrder, WriteId,
 };
-use wire::message_pack;
+use wire::message_pack::{self, Decoder};
 use wire::names::{BucketName, KeyName};
 use wire::om::{
     AbortUpload, BucketRef, ChangeSettings, CommitKey, CommitPart, CompleteUpload, CopyKey,
     CreateBucket, CreateUpload, DeleteBucket, DeleteBucketConfig, DeleteKeys, DeletedVersion,
-    EncryptionKeyChange, KeyOrigin, PutBucketConfig, ReleaseBlocks, SetBucketVersioning,
+    EncryptionKeyChange, KeyOrigin, OmCall, PutBucketConfig, ReleaseBlocks, SetBucketVersioning,
     SetObjectLock, StorageClass, UserInfo, VersionName, WriteCondition, WriteContext,
 };
 use wire::operator::{
@@ -33,6 +34,7 @@ use wire::operator::{
 use wire::scm::Lease;
 
 use crate::state::schema::{LifecycleRow, UsageRow};
+use crate::state::{Output, Reply, Stop, Txn};
 
 /// What the proposer of a command knows about the time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,14 +62,26 @@ pub(crate) struct Floors {
     pub(crate) retention_ms: UnixMs,
 }
 
-/// What follows the kind of a command in the log.
-#[derive(Serialize, Deserialize)]
-struct Logged<B> {
-    wall_ms: UnixMs,
-    body: B,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    floors: Option<Floors>,
+/// What a command does on every replica.
+pub(crate) trait Apply: Into<Command> {
+    /// What its proposer gets back.
+    type Output: Output;
+    /// Whether a full disk refuses the command.
+    const PRIORITY: Priority = Priority::Ordinary;
+
+    /// Returns the session and sequence number, if the command has them. Such a command takes
+    /// effect once, however often it is logged.
+    fn context(&self) -> Option<WriteContext> {
+        None
+    }
+
+    /// Changes the rows. After a rejection, the changes are undone.
+    fn apply(self, txn: &mut Txn) -> Result<Self::Output, Stop>;
 }
+
+/// A call that is logged as it arrives and answered with the command's output. It needs no handler
+/// in `calls`.
+pub(crate) trait DirectCall: Apply + OmCall<Reply = <Self as Apply>::Output> {}
 
 /// Begin a session.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -275,6 +289,7 @@ pub(crate) struct SetEncryptionKey {
     pub(crate) sealed: ByteBuf,
 }
 
+/// Declares [`Command`] from the number and type of each kind. Each type must implement [`Apply`].
 macro_rules! commands {
     ($($kind:literal => $name:ident,)+) => {
         /// A logged command.
@@ -294,24 +309,22 @@ macro_rules! commands {
                 match self { $(Self::$name(_) => $kind,)+ }
             }
 
-            /// Encodes the command for the log.
-            pub(crate) fn encode(&self, Stamp { wall_ms, floors }: Stamp) -> Bytes {
-                let mut bytes = Vec::with_capacity(512);
-                bytes.push(self.kind());
-                match self {
-                    $(Self::$name(body) => message_pack::encode_to(&mut bytes, &Logged { wall_ms, body, floors }),)+
-                }
-                bytes.into()
+            /// See [`Apply::context`].
+            pub(super) fn context(&self) -> Option<WriteContext> {
+                match self { $(Self::$name(body) => body.context(),)+ }
             }
 
-            /// Decodes the stamp and the command. Returns None if a newer version wrote it.
-            pub(crate) fn decode(bytes: &[u8]) -> Option<(Stamp, Self)> {
-                let (kind, body) = bytes.split_first()?;
+            fn apply(self, txn: &mut Txn) -> Result<Reply, Stop> {
+                match self { $(Self::$name(body) => body.apply(txn).map(Output::into_reply),)+ }
+            }
+
+            fn encode_body(&self, bytes: &mut Vec<u8>) {
+                match self { $(Self::$name(body) => message_pack::encode_to(bytes, body),)+ }
+            }
+
+            fn decode_body(kind: u8, decoder: &mut Decoder) -> Option<Self> {
                 match kind {
-                    $($kind => {
-                        let Logged { wall_ms, body, floors } = message_pack::decode(body).ok()?;
-                        Some((Stamp { wall_ms, floors }, Self::$name(body)))
-                    })+
+                    $($kind => Some(Self::$name(decoder.read().ok()?)),)+
                     _ => None,
                 }
             }
@@ -372,7 +385,60 @@ commands! {
     44 => CountUploads,
 }
 
+/// MessagePack's markers of arrays with two and three elements. The array around a body is written
+/// by hand, because serde would generate the code of a generic struct again for each kind.
+const ARRAY_OF_2: u8 = 0x92;
+const ARRAY_OF_3: u8 = 0x93;
+
 impl Command {
+    /// Encodes the command for the log.
+    pub(crate) fn encode(&self, Stamp { wall_ms, floors }: Stamp) -> Bytes {
+        let mut bytes = Vec::with_capacity(512);
+        bytes.extend([self.kind(), if floors.is_some() { ARRAY_OF_3 } else { ARRAY_OF_2 }]);
+
+        message_pack::encode_to(&mut bytes, &wall_ms);
+        self.encode_body(&mut bytes);
+        if let Some(floors) = floors {
+            message_pack::encode_to(&mut bytes, &floors);
+        }
+        bytes.into()
+    }
+
+    /// Decodes the stamp and the command. Returns None if a newer version wrote it.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<(Stamp, Self)> {
+        let [kind, array @ (ARRAY_OF_2 | ARRAY_OF_3), elements @ ..] = bytes else { return None };
+
+        let mut decoder = Decoder::new(elements);
+        let wall_ms = decoder.read().ok()?;
+        let command = Self::decode_body(*kind, &mut decoder)?;
+        let floors = if *array == ARRAY_OF_3 { decoder.read().ok()? } else { None };
+        Some((Stamp { wall_ms, floors }, command))
+    }
+
+    /// Applies the command. If it is rejected, its changes are undone.
+    pub(super) fn run(self, txn: &mut Txn) -> Result<Reply, StoreError> {
+        let current = txn.current;
+        match self.apply(txn) {
+            Ok(reply) => Ok(reply),
+            Err(Stop::Fault(error)) => Err(error),
+            Err(Stop::Reject(rejection)) => {
+                txn.batch.rollback_entry()?;
+                txn.usage = Default::default();
+                txn.current = current;
+                Ok(Reply::Rejected(rejection))
+            }
+        }
+    }
+
+    /// Returns the first block that the command commits, and the write that then owns it.
+    pub(super) fn first_block(&self) -> Option<(WriteId, BlockId)> {
+        match self {
+            Self::CommitKey(body) => Some((body.context.write_id(), body.blocks.first()?.block)),
+            Self::CommitPart(body) => Some((body.upload, body.blocks.first()?.block)),
+            _ => None,
+        }
+    }
+
     /// Whether it makes an object.
     pub(crate) const fn commits_key(&self) -> bool {
         matches!(self, Self::CommitKey(_) | Self::CopyKey(_) | Self::CompleteUpload(_))

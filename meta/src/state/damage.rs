@@ -23,20 +23,20 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError, Table};
+use consensus::{Priority, Rows, StoreError, Table};
 use wire::clock::UnixMs;
 use wire::ids::{BlockId, BucketId, VersionOrder, WriteId};
 use wire::names::{BucketName, KeyName};
 use wire::om::{DeletedVersion, Rejection, VersionName, WriteCondition};
 
-use crate::state::command::{DamagedVersions, DropDamagedKey};
+use crate::state::command::{Apply, DamagedVersions, DropDamagedKey};
 use crate::state::schema::{
     BLOCK, BLOCK_REF, BlockRefRow, BlockRow, BlockState, Data, KEY, KeyRow, LAYOUT, NULL_VERSION,
     SHARED_WRITE, UPLOAD, USAGE, UploadRow, UsageRow, VERSION, VersionRow, WORK, Work, WorkRow,
     corrupt, decode, key_row_key, upload_row_key, version_order_of, versions_prefix,
 };
 use crate::state::usage::bucket_usage_key;
-use crate::state::{Bucket, Reply, RowsExt, Stop, Txn, block, bucket, end_of, version, work};
+use crate::state::{Bucket, RowsExt, Stop, Txn, block, bucket, end_of, version, work};
 
 /// Maximum number of blocks that one command releases. Each takes two rows.
 const RELEASED_MAX: usize = 100;
@@ -296,28 +296,33 @@ fn find_blocks(
     Ok(kept)
 }
 
-/// Applies `DropDamagedKey`. Returns how many blocks it released.
-pub(crate) fn drop_key(txn: &mut Txn<'_, '_>, command: &DropDamagedKey) -> Result<Reply, Stop> {
-    let (bucket, _) = bucket::resolve(txn, bucket::s3_volume(), command.bucket.clone())?;
-    let current = match version::current(txn, bucket.id, &command.key) {
-        Err(StoreError::Corrupt { .. }) if command.is_row_damaged => None,
-        Ok(None) if command.is_row_damaged => return Err(Rejection::NoSuchKey.into()),
-        found => found?,
-    };
-    let latest = match &current {
-        None if command.is_row_damaged => None,
-        None => version::latest_noncurrent(txn, bucket.id, &command.key)?.map(|order| order.index),
-        Some(row) => Some(row.rest.version.index),
-    };
-    if latest.is_some_and(|index| index > command.seen_index) {
-        let message = "the key was written anew meanwhile: nothing was deleted";
-        return Err(Rejection::Invalid(message.to_owned()).into());
-    }
-    let DamagedVersions { lost, resets_null, counts, .. } = &command.versions;
-    if command.is_row_damaged || *resets_null || !lost.is_empty() || !counts.is_empty() {
-        drop_unreadable(txn, &bucket, command)
-    } else {
-        delete_readable(txn, &bucket, command, current)
+/// Returns how many blocks it released.
+impl Apply for DropDamagedKey {
+    type Output = u32;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+        let (bucket, _) = bucket::resolve(txn, bucket::s3_volume(), self.bucket.clone())?;
+        let current = match version::current(txn, bucket.id, &self.key) {
+            Err(StoreError::Corrupt { .. }) if self.is_row_damaged => None,
+            Ok(None) if self.is_row_damaged => return Err(Rejection::NoSuchKey.into()),
+            found => found?,
+        };
+        let latest = match &current {
+            None if self.is_row_damaged => None,
+            None => version::latest_noncurrent(txn, bucket.id, &self.key)?.map(|order| order.index),
+            Some(row) => Some(row.rest.version.index),
+        };
+        if latest.is_some_and(|index| index > self.seen_index) {
+            let message = "the key was written anew meanwhile: nothing was deleted";
+            return Err(Rejection::Invalid(message.to_owned()).into());
+        }
+        let DamagedVersions { lost, resets_null, counts, .. } = &self.versions;
+        if self.is_row_damaged || *resets_null || !lost.is_empty() || !counts.is_empty() {
+            drop_unreadable(txn, &bucket, &self)
+        } else {
+            delete_readable(txn, &bucket, &self, current)
+        }
     }
 }
 
@@ -327,7 +332,7 @@ fn delete_readable(
     bucket: &Bucket,
     command: &DropDamagedKey,
     current: Option<KeyRow>,
-) -> Result<Reply, Stop> {
+) -> Result<u32, Stop> {
     let deleted = command.versions.deleted.or_else(|| {
         let name = current?.head.name();
         Some(DeletedVersion { name, bypasses_governance: false, judged_ms: None })
@@ -341,12 +346,12 @@ fn delete_readable(
     let is_shared = bucket.versioning.is_some()
         && txn.contains(SHARED_WRITE, &row.rest.write_id.to_row_key())?;
     version::remove(txn, bucket, &command.key, &deleted, WriteCondition::None, &command.skip)?;
-    Ok(Reply::Worked(match row.rest.data {
+    Ok(match row.rest.data {
         Data::Blocks(entries) if !is_shared => {
             entries.iter().filter(|entry| !command.skip.contains(&entry.block)).count() as u32
         }
         _ => 0,
-    }))
+    })
 }
 
 /// Drops or corrects rows that cannot be read.
@@ -354,7 +359,7 @@ fn drop_unreadable(
     txn: &mut Txn<'_, '_>,
     bucket: &Bucket,
     command: &DropDamagedKey,
-) -> Result<Reply, Stop> {
+) -> Result<u32, Stop> {
     let DamagedVersions { lost, usage, resets_null, null, counts, .. } = &command.versions;
     if *resets_null {
         let row_key = key_row_key(bucket.id, command.key.as_bytes());
@@ -381,7 +386,7 @@ fn drop_unreadable(
     if bucket.lock.is_some() {
         // Nobody can tell whether the versions were locked. Their blocks stay, so that an expert
         // can bring the data back.
-        return Ok(Reply::Worked(0));
+        return Ok(0);
     }
     let mut released = 0;
     for id in command.release.iter().take(RELEASED_MAX) {
@@ -402,5 +407,5 @@ fn drop_unreadable(
     for write_id in &command.layouts {
         work::queue_after_grace(txn, Work::Layout { write_id: *write_id })?;
     }
-    Ok(Reply::Worked(released))
+    Ok(released)
 }

@@ -19,18 +19,18 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use consensus::{Priority, Rows, StoreError};
 use serde_bytes::ByteBuf;
 use wire::block::BlockEntry;
 use wire::ids::{BlockId, WriteId};
 
-use crate::state::command::{BeginHandover, FinishHandover};
+use crate::state::command::{Apply, BeginHandover, FinishHandover};
 use crate::state::schema::{
     BLOCK, BlockRow, BlockState, DELETED, Data, DeletedRow, HandoverRow, META, META_HANDOVER,
     META_HANDOVER_BATCH, Work, decode,
 };
 use crate::state::time::Cutoff;
-use crate::state::{Reply, RowsExt, Txn, after, block, work};
+use crate::state::{RowsExt, Stop, Txn, after, block, work};
 
 /// Maximum number of blocks in a batch. The command that finishes it writes two rows for each.
 pub(crate) const HANDOVER_BLOCKS_MAX: u32 = 240;
@@ -75,27 +75,28 @@ pub(crate) fn release_blocks(
 }
 
 /// Chooses the next batch, or returns the one in progress.
-pub(crate) fn begin_handover(
-    txn: &mut Txn<'_, '_>,
-    command: &BeginHandover,
-) -> Result<Reply, StoreError> {
-    if let Some(row) = txn.row::<HandoverRow>(META, META_HANDOVER)? {
-        return Ok(Reply::Handover(Some(row)));
+impl Apply for BeginHandover {
+    type Output = Option<HandoverRow>;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<Option<HandoverRow>, Stop> {
+        if let Some(row) = txn.row::<HandoverRow>(META, META_HANDOVER)? {
+            return Ok(Some(row));
+        }
+        let count_max = self.count_max.min(HANDOVER_BLOCKS_MAX) as usize;
+        let due = rows_but(txn, None, &self.skip, count_max)?;
+        let grace = Cutoff { before_ms: self.freed_before_ms, until_index: self.freed_until_index };
+        let Some((last, _)) =
+            due.iter().take_while(|(row_key, row)| grace.covers(row_key, row.freed_ms)).last()
+        else {
+            return Ok(None);
+        };
+        let batch = txn.row::<u64>(META, META_HANDOVER_BATCH)?.unwrap_or(0) + 1;
+        let row = HandoverRow { batch, last: ByteBuf::from(last.clone()) };
+        txn.put(META, META_HANDOVER, &row)?;
+        txn.put(META, META_HANDOVER_BATCH, &batch)?;
+        Ok(Some(row))
     }
-    let count_max = command.count_max.min(HANDOVER_BLOCKS_MAX) as usize;
-    let due = rows_but(txn, None, &command.skip, count_max)?;
-    let grace =
-        Cutoff { before_ms: command.freed_before_ms, until_index: command.freed_until_index };
-    let Some((last, _)) =
-        due.iter().take_while(|(row_key, row)| grace.covers(row_key, row.freed_ms)).last()
-    else {
-        return Ok(Reply::Handover(None));
-    };
-    let batch = txn.row::<u64>(META, META_HANDOVER_BATCH)?.unwrap_or(0) + 1;
-    let row = HandoverRow { batch, last: ByteBuf::from(last.clone()) };
-    txn.put(META, META_HANDOVER, &row)?;
-    txn.put(META, META_HANDOVER_BATCH, &batch)?;
-    Ok(Reply::Handover(Some(row)))
 }
 
 /// Returns the rows of `deleted` before `end`. Rows that the leader found damaged are not read at
@@ -153,28 +154,30 @@ pub(crate) fn read_batch(rows: &impl Rows, handover: &HandoverRow) -> Result<Bat
 
 /// Deletes the rows of a batch that SCM has logged, in `deleted` and in `block`. Rows that the
 /// leader found damaged are kept.
-pub(crate) fn finish_handover(
-    txn: &mut Txn<'_, '_>,
-    command: &FinishHandover,
-) -> Result<Reply, StoreError> {
-    let handover =
-        txn.row::<HandoverRow>(META, META_HANDOVER)?.filter(|row| row.batch == command.batch);
-    let Some(handover) = handover else { return Ok(Reply::Worked(0)) };
-    let end = end_of_batch(&handover);
-    let rows = rows_but(txn, Some(&end), &command.skip, HANDOVER_BLOCKS_MAX as usize)?;
-    for (row_key, row) in &rows {
-        let block_key = row.block.to_row_key();
-        if !command.skip_blocks.contains(&row.block)
-            && txn
-                .row::<BlockRow>(BLOCK, &block_key)?
-                .is_some_and(|row| row.state == BlockState::Freed)
-        {
-            txn.delete(BLOCK, &block_key)?;
+impl Apply for FinishHandover {
+    type Output = u32;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+        let handover =
+            txn.row::<HandoverRow>(META, META_HANDOVER)?.filter(|row| row.batch == self.batch);
+        let Some(handover) = handover else { return Ok(0) };
+        let end = end_of_batch(&handover);
+        let rows = rows_but(txn, Some(&end), &self.skip, HANDOVER_BLOCKS_MAX as usize)?;
+        for (row_key, row) in &rows {
+            let block_key = row.block.to_row_key();
+            if !self.skip_blocks.contains(&row.block)
+                && txn
+                    .row::<BlockRow>(BLOCK, &block_key)?
+                    .is_some_and(|row| row.state == BlockState::Freed)
+            {
+                txn.delete(BLOCK, &block_key)?;
+            }
+            txn.delete(DELETED, row_key)?;
         }
-        txn.delete(DELETED, row_key)?;
+        txn.delete(META, META_HANDOVER)?;
+        Ok(rows.len() as u32)
     }
-    txn.delete(META, META_HANDOVER)?;
-    Ok(Reply::Worked(rows.len() as u32))
 }
 
 /// Returns how many freed blocks wait, up to `count_max`, and when the oldest was freed. For

@@ -8,11 +8,11 @@
 use consensus::StoreError;
 use wire::om::{EncryptionKeyChange, Rejection};
 
-use crate::state::command::SetEncryptionKey;
+use crate::state::command::{Apply, SetEncryptionKey};
 use crate::state::schema::{
     ACCESS, ACCESS_ENCRYPTION_KEY, EncryptionKeyRow, EncryptionKeyVersion, access_row_key,
 };
-use crate::state::{Reply, RowsExt, Stop, Txn, end_of};
+use crate::state::{RowsExt, Stop, Txn, end_of};
 
 /// Maximum number of versions of a key. They are all in one row.
 const VERSIONS_MAX: usize = 1000;
@@ -41,32 +41,39 @@ pub(crate) fn list(rows: &impl RowsExt) -> Result<Vec<(String, EncryptionKeyRow)
     Ok(found.into_iter().map(|(row_key, row)| (name(&row_key), row)).collect())
 }
 
-/// Applies `SetEncryptionKey`.
-pub(crate) fn set(txn: &mut Txn<'_, '_>, command: SetEncryptionKey) -> Result<Reply, Stop> {
-    let row_key = access_row_key(ACCESS_ENCRYPTION_KEY, &command.key);
-    let known = txn.row::<EncryptionKeyRow>(ACCESS, &row_key)?;
-    let version = EncryptionKeyVersion { created_ms: txn.now_ms, sealed: command.sealed };
-    let row = match (command.change, known) {
-        (EncryptionKeyChange::Create, None) => {
-            EncryptionKeyRow { is_enabled: true, versions: vec![version] }
-        }
-        (EncryptionKeyChange::Create, Some(_)) => {
-            return Err(Rejection::EncryptionKeyExists(command.key).into());
-        }
-        (_, None) => return Err(Rejection::NoSuchEncryptionKey(command.key).into()),
-        (EncryptionKeyChange::Rotate, Some(mut row)) => {
-            if row.versions.len() >= VERSIONS_MAX {
-                let message = format!("an encryption key has at most {VERSIONS_MAX} versions");
-                return Err(Rejection::Invalid(message).into());
+impl Apply for SetEncryptionKey {
+    type Output = ();
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let row_key = access_row_key(ACCESS_ENCRYPTION_KEY, &self.key);
+        let known = txn.row::<EncryptionKeyRow>(ACCESS, &row_key)?;
+        let version = EncryptionKeyVersion { created_ms: txn.now_ms, sealed: self.sealed };
+        let row = match (self.change, known) {
+            (EncryptionKeyChange::Create, None) => {
+                EncryptionKeyRow { is_enabled: true, versions: vec![version] }
             }
-            row.versions.push(version);
-            row
-        }
-        (EncryptionKeyChange::Disable, Some(row)) => EncryptionKeyRow { is_enabled: false, ..row },
-        (EncryptionKeyChange::Enable, Some(row)) => EncryptionKeyRow { is_enabled: true, ..row },
-    };
-    txn.put(ACCESS, &row_key, &row)?;
-    Ok(Reply::Done)
+            (EncryptionKeyChange::Create, Some(_)) => {
+                return Err(Rejection::EncryptionKeyExists(self.key).into());
+            }
+            (_, None) => return Err(Rejection::NoSuchEncryptionKey(self.key).into()),
+            (EncryptionKeyChange::Rotate, Some(mut row)) => {
+                if row.versions.len() >= VERSIONS_MAX {
+                    let message = format!("an encryption key has at most {VERSIONS_MAX} versions");
+                    return Err(Rejection::Invalid(message).into());
+                }
+                row.versions.push(version);
+                row
+            }
+            (EncryptionKeyChange::Disable, Some(row)) => {
+                EncryptionKeyRow { is_enabled: false, ..row }
+            }
+            (EncryptionKeyChange::Enable, Some(row)) => {
+                EncryptionKeyRow { is_enabled: true, ..row }
+            }
+        };
+        txn.put(ACCESS, &row_key, &row)?;
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -81,6 +88,7 @@ mod tests {
     use wire::segments::stored_bytes;
 
     use super::*;
+    use crate::state::Reply;
     use crate::state::command::TakeLoan;
     use crate::state::tests::{
         Core, block_id, bucket_ref, commit_key, commit_part, entry_of, user,

@@ -7,27 +7,28 @@
 //! Not here: what happens to the version that was there (see `version`), copies (see `copy`),
 //! listings (see `listing`).
 
-use consensus::Rows;
+use consensus::{Priority, Rows};
 use wire::block::BlockEntry;
 use wire::ids::{SessionId, WriteId};
 use wire::limits::COMMIT_BLOCKS_MAX;
 use wire::om::{
     CommitKey, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND, DeleteKeys, Encryption,
-    KeyCommitted, KeyHead, KeysDeleted, Rejection,
+    KeyCommitted, KeyHead, KeysDeleted, Rejection, WriteContext,
 };
 use wire::segments::stored_bytes;
 
+use crate::state::command::Apply;
 use crate::state::loan::Loans;
 use crate::state::schema::{KeyRest, KeyRow, KeyState};
 use crate::state::version::{self, Cause};
-use crate::state::{Reply, Stop, Txn, block, bucket, layout, lock, session};
+use crate::state::{Stop, Txn, block, bucket, layout, lock, session};
 
 /// The result of taking blocks out of their loans.
 pub(crate) enum Taken {
     /// The blocks are taken. The changed loans are not written yet.
     Now(Loans),
     /// This write committed the blocks earlier, and got this reply.
-    Earlier(Reply),
+    Earlier(KeyCommitted),
 }
 
 /// Returns the number of bytes that the blocks of a body or part have.
@@ -80,79 +81,100 @@ fn check_entries(size: u64, entries: &[BlockEntry]) -> Result<(), Rejection> {
     Ok(())
 }
 
-pub(crate) fn commit(txn: &mut Txn<'_, '_>, command: CommitKey) -> Result<Reply, Stop> {
-    let bucket = bucket::check(txn, txn.current, &command.bucket)?;
-    let write_id = command.context.write_id();
-    let size = stored_size(command.size, command.attributes.encryption.as_ref());
-    let loans = match take_blocks(txn, command.context.session, write_id, size, &command.blocks)? {
-        Taken::Now(loans) => loans,
-        Taken::Earlier(reply) => return Ok(reply),
-    };
-    let version = txn.key_version(&bucket);
-    let condition = command.condition.clone();
-    let settings = lock::settings_of_new(&bucket, command.settings, txn.retention_ms)?;
-    version::replace_current(txn, &bucket, &command.key, Cause::Put, condition, |txn| {
-        loans.store(txn)?;
-        block::own(txn, &command.blocks, write_id, &bucket, &command.key)?;
-        let data = layout::store(txn, write_id, command.blocks.into_iter())?;
-        Ok(Some(KeyRow {
-            head: KeyHead {
-                size: command.size,
-                etag: command.etag,
-                modified_ms: txn.now_ms,
-                owner: command.owner,
-                storage_class: command.storage_class,
-                checksum: command.checksum,
-                version: None,
-            },
-            rest: KeyRest {
-                version,
-                write_id,
-                replication: command.replication,
-                attributes: command.attributes,
-                checksums: command.checksums,
-                parts: Vec::new(),
-                data,
-                part_checksums: Default::default(),
-                state: KeyState { settings, ..KeyState::default() },
-            },
-        }))
-    })?;
-    Ok(Reply::Committed(KeyCommitted { version, modified_ms: txn.now_ms }))
+impl Apply for CommitKey {
+    type Output = KeyCommitted;
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
+    }
+
+    fn apply(self, txn: &mut Txn) -> Result<KeyCommitted, Stop> {
+        let bucket = bucket::check(txn, txn.current, &self.bucket)?;
+        let write_id = self.context.write_id();
+        let size = stored_size(self.size, self.attributes.encryption.as_ref());
+        let loans = match take_blocks(txn, self.context.session, write_id, size, &self.blocks)? {
+            Taken::Now(loans) => loans,
+            Taken::Earlier(reply) => return Ok(reply),
+        };
+        let version = txn.key_version(&bucket);
+        let condition = self.condition.clone();
+        let settings = lock::settings_of_new(&bucket, self.settings, txn.retention_ms)?;
+        version::replace_current(txn, &bucket, &self.key, Cause::Put, condition, |txn| {
+            loans.store(txn)?;
+            block::own(txn, &self.blocks, write_id, &bucket, &self.key)?;
+            let data = layout::store(txn, write_id, self.blocks.into_iter())?;
+            Ok(Some(KeyRow {
+                head: KeyHead {
+                    size: self.size,
+                    etag: self.etag,
+                    modified_ms: txn.now_ms,
+                    owner: self.owner,
+                    storage_class: self.storage_class,
+                    checksum: self.checksum,
+                    version: None,
+                },
+                rest: KeyRest {
+                    version,
+                    write_id,
+                    replication: self.replication,
+                    attributes: self.attributes,
+                    checksums: self.checksums,
+                    parts: Vec::new(),
+                    data,
+                    part_checksums: Default::default(),
+                    state: KeyState { settings, ..KeyState::default() },
+                },
+            }))
+        })?;
+        Ok(KeyCommitted { version, modified_ms: txn.now_ms })
+    }
 }
 
-/// Applies `DeleteKeys`, each key by itself.
-pub(crate) fn delete(txn: &mut Txn<'_, '_>, command: &DeleteKeys) -> Result<Reply, Stop> {
-    let (bucket, row) = bucket::check_row(txn, txn.current, &command.bucket)?;
-    let count_max = if bucket.versioning.is_some() {
-        DELETE_VERSIONS_PER_COMMAND
-    } else {
-        DELETE_KEYS_PER_COMMAND
-    };
-    if command.keys.len() > count_max {
-        return Err(Rejection::Invalid(format!("more than {count_max} keys in one command")).into());
+/// Each key succeeds or fails by itself.
+impl Apply for DeleteKeys {
+    type Output = KeysDeleted;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
     }
-    let mut outcomes = Vec::with_capacity(command.keys.len());
-    let mut markers = Vec::new();
-    for (place, (key, condition)) in command.keys.iter().enumerate() {
-        let deleted = match command.versions.get(place) {
-            Some(Some(version)) => {
-                version::remove(txn, &bucket, key, version, condition.clone(), &[])
-            }
-            _ => {
-                let cause = Cause::Delete { by: row.owner.id.clone() };
-                version::replace_current(txn, &bucket, key, cause, condition.clone(), |_| Ok(None))
-            }
+
+    fn apply(self, txn: &mut Txn) -> Result<KeysDeleted, Stop> {
+        let (bucket, row) = bucket::check_row(txn, txn.current, &self.bucket)?;
+        let count_max = if bucket.versioning.is_some() {
+            DELETE_VERSIONS_PER_COMMAND
+        } else {
+            DELETE_KEYS_PER_COMMAND
         };
-        let (outcome, marker) = match deleted {
-            Err(Stop::Reject(rejection)) => (Err(rejection), None),
-            deleted => (Ok(()), deleted?),
-        };
-        outcomes.push(outcome);
-        markers.push(marker);
+        if self.keys.len() > count_max {
+            return Err(
+                Rejection::Invalid(format!("more than {count_max} keys in one command")).into()
+            );
+        }
+        let mut outcomes = Vec::with_capacity(self.keys.len());
+        let mut markers = Vec::new();
+        for (place, (key, condition)) in self.keys.iter().enumerate() {
+            let deleted = match self.versions.get(place) {
+                Some(Some(version)) => {
+                    version::remove(txn, &bucket, key, version, condition.clone(), &[])
+                }
+                _ => {
+                    let cause = Cause::Delete { by: row.owner.id.clone() };
+                    version::replace_current(txn, &bucket, key, cause, condition.clone(), |_| {
+                        Ok(None)
+                    })
+                }
+            };
+            let (outcome, marker) = match deleted {
+                Err(Stop::Reject(rejection)) => (Err(rejection), None),
+                deleted => (Ok(()), deleted?),
+            };
+            outcomes.push(outcome);
+            markers.push(marker);
+        }
+        if markers.iter().all(Option::is_none) {
+            markers.clear();
+        }
+        Ok(KeysDeleted { outcomes, index: txn.index, markers })
     }
-    if markers.iter().all(Option::is_none) {
-        markers.clear();
-    }
-    Ok(Reply::Deleted(KeysDeleted { outcomes, index: txn.index, markers }))
 }

@@ -9,60 +9,77 @@
 //!
 //! Not here: talking to SCM (see `leases` and `workers`).
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
-use wire::ids::{ContainerId, LeaseId};
-use wire::scm::Lease;
+use consensus::{Priority, ReadView, Rows, StoreError};
+use wire::block::Replication;
+use wire::ids::{ContainerId, DatanodeId, LeaseId};
 
+use crate::state::command::{AddLease, Apply, DropLeases, EndLeases, RetireContainer};
 use crate::state::schema::{BLOCK, LEASE, LOAN, LeaseRow, RETIRED, RetiredRow, decode};
-use crate::state::{Reply, RowsExt, Txn, end_of};
+use crate::state::{RowsExt, Stop, Txn, end_of};
+
+/// Maximum number of leases that are read. OM holds only a few.
+const LEASES_SEEN_MAX: usize = 4096;
 
 /// Adds a lease that SCM granted. A repeated command changes nothing.
-pub(crate) fn add(txn: &mut Txn<'_, '_>, lease: Lease) -> Result<Reply, StoreError> {
-    let row_key = lease.id.to_be_bytes();
-    if txn.row::<LeaseRow>(LEASE, &row_key)?.is_none() {
-        // Ids of a retired container are never lent. An ended lease is returned to SCM.
-        let is_ended = lease.count == 0 || is_retired(txn, lease.container)?;
-        let row = LeaseRow {
-            container: lease.container,
-            generation: lease.generation,
-            first: lease.first,
-            count: lease.count,
-            used: 0,
-            pipeline: lease.pipeline,
-            is_ended,
-        };
-        txn.put(LEASE, &row_key, &row)?;
+impl Apply for AddLease {
+    type Output = ();
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let Self { lease } = self;
+        let row_key = lease.id.to_be_bytes();
+        if txn.row::<LeaseRow>(LEASE, &row_key)?.is_none() {
+            // Ids of a retired container are never lent. An ended lease is returned to SCM.
+            let is_ended = lease.count == 0 || is_retired(txn, lease.container)?;
+            let row = LeaseRow {
+                container: lease.container,
+                generation: lease.generation,
+                first: lease.first,
+                count: lease.count,
+                used: 0,
+                pipeline: lease.pipeline,
+                is_ended,
+            };
+            txn.put(LEASE, &row_key, &row)?;
+        }
+        Ok(())
     }
-    Ok(Reply::Done)
 }
 
 /// Ends leases, so that no more ids are lent from them.
-pub(crate) fn end(txn: &mut Txn<'_, '_>, leases: &[LeaseId]) -> Result<Reply, StoreError> {
-    for lease in leases {
-        let row_key = lease.to_be_bytes();
-        if let Some(row) = txn.row::<LeaseRow>(LEASE, &row_key)?
-            && !row.is_ended
-        {
-            txn.put(LEASE, &row_key, &LeaseRow { is_ended: true, ..row })?;
+impl Apply for EndLeases {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        for lease in &self.leases {
+            let row_key = lease.to_be_bytes();
+            if let Some(row) = txn.row::<LeaseRow>(LEASE, &row_key)?
+                && !row.is_ended
+            {
+                txn.put(LEASE, &row_key, &LeaseRow { is_ended: true, ..row })?;
+            }
         }
+        Ok(())
     }
-    Ok(Reply::Done)
 }
 
 /// Drops ended leases whose return SCM has logged.
-pub(crate) fn drop_returned(
-    txn: &mut Txn<'_, '_>,
-    leases: &[LeaseId],
-) -> Result<Reply, StoreError> {
-    for lease in leases {
-        let row_key = lease.to_be_bytes();
-        if txn.row::<LeaseRow>(LEASE, &row_key)?.is_some_and(|row| row.is_ended) {
-            txn.delete(LEASE, &row_key)?;
+impl Apply for DropLeases {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        for lease in &self.leases {
+            let row_key = lease.to_be_bytes();
+            if txn.row::<LeaseRow>(LEASE, &row_key)?.is_some_and(|row| row.is_ended) {
+                txn.delete(LEASE, &row_key)?;
+            }
         }
+        Ok(())
     }
-    Ok(Reply::Done)
 }
 
 /// Whether a container was declared empty.
@@ -93,16 +110,69 @@ pub(crate) fn is_retirable(rows: &impl Rows, container: ContainerId) -> Result<b
     Ok(!has_lease?)
 }
 
-/// Declares a container empty, if it is. Returns 1 if it is declared empty now or was before,
-/// else 0.
-pub(crate) fn retire(txn: &mut Txn<'_, '_>, container: ContainerId) -> Result<Reply, StoreError> {
-    if is_retired(txn, container)? {
-        return Ok(Reply::Worked(1));
+/// Declares a container empty, if it is. Returns whether it is declared empty now or was before.
+impl Apply for RetireContainer {
+    type Output = bool;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<bool, Stop> {
+        let Self { container } = self;
+        if is_retired(txn, container)? {
+            return Ok(true);
+        }
+        if !is_retirable(txn, container)? {
+            return Ok(false);
+        }
+        let retired_ms = txn.now_ms;
+        txn.put(RETIRED, &container.to_be_bytes(), &RetiredRow { retired_ms })?;
+        Ok(true)
     }
-    if !is_retirable(txn, container)? {
-        return Ok(Reply::Worked(0));
-    }
-    let retired_ms = txn.now_ms;
-    txn.put(RETIRED, &container.to_be_bytes(), &RetiredRow { retired_ms })?;
-    Ok(Reply::Worked(1))
+}
+
+/// What a lease must offer.
+pub(crate) struct LeaseFilter<'a> {
+    pub(crate) replication: Replication,
+    /// Containers to avoid.
+    pub(crate) avoid: &'a BTreeSet<ContainerId>,
+    /// Datanodes to avoid.
+    pub(crate) avoid_datanodes: &'a BTreeSet<DatanodeId>,
+}
+
+/// Chooses a lease to lend from. `choice` is a random number, which spreads gateways over the open
+/// containers.
+pub(crate) fn choose(
+    leases: &[(LeaseId, LeaseRow)],
+    filter: &LeaseFilter<'_>,
+    choice: u64,
+) -> Option<LeaseId> {
+    let mut good: Vec<(usize, LeaseId)> = leases
+        .iter()
+        .filter(|(_, row)| {
+            row.left() > 0
+                && row.pipeline.replication == filter.replication
+                && !filter.avoid.contains(&row.container)
+                && row
+                    .pipeline
+                    .members
+                    .iter()
+                    .all(|member| !filter.avoid_datanodes.contains(&member.id))
+        })
+        .map(|(id, row)| (row.pipeline.members.len(), *id))
+        .collect();
+    // Prefer the pipelines with the most members. A container that starts with fewer replicas
+    // survives fewer failures.
+    let most = good.iter().map(|(members, _)| *members).max()?;
+    good.retain(|(members, _)| *members == most);
+    Some(good[(choice % good.len() as u64) as usize].1)
+}
+
+/// Returns all leases in the state.
+pub(crate) fn all(view: &ReadView) -> Result<Vec<(LeaseId, LeaseRow)>, StoreError> {
+    let rows = view.rows::<LeaseRow>(LEASE, &[], None, LEASES_SEEN_MAX)?;
+    Ok(rows
+        .into_iter()
+        .map(|(row_key, row)| {
+            (LeaseId(row_key.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))), row)
+        })
+        .collect())
 }

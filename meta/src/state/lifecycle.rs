@@ -17,7 +17,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError, Table};
+use consensus::{Priority, Rows, StoreError, Table};
 use wire::clock::UnixMs;
 use wire::ids::{BucketId, VersionOrder, WriteId};
 use wire::lifecycle::{Age, Day, Due, Expiration, Lifecycle, Subject};
@@ -25,14 +25,14 @@ use wire::names::KeyName;
 use wire::om::{DeleteMarker, Judged, KeySettings, StorageClass, VersionName, WriteCondition};
 use wire::operator::PauseLifecycle;
 
-use crate::state::command::{MoveVersions, NoteLifecycle, VersionMove};
+use crate::state::command::{Apply, DirectCall, MoveVersions, NoteLifecycle, VersionMove};
 use crate::state::listing::unescaped;
 use crate::state::schema::{
     KEY, KeyRow, META, META_LIFECYCLE, META_LIFECYCLE_PAUSED, SearchPlace, UPLOAD, UPLOAD_ORDER,
     UploadRow, VERSION, VersionRow, VersionsAbove, corrupt, escape, upload_row_key,
 };
 use crate::state::version::{self, Place};
-use crate::state::{Bucket, Reply, RowsExt, Stop, Txn, after, bucket, condition, end_of};
+use crate::state::{Bucket, RowsExt, Stop, Txn, after, bucket, condition, end_of};
 
 /// The tables in the order in which they are read.
 const TABLES: [Table; 3] = [KEY, VERSION, UPLOAD_ORDER];
@@ -433,33 +433,47 @@ fn current_since(rows: &impl Rows, prefix: &[u8]) -> Result<Option<UnixMs>, Stor
     }
 }
 
-/// Applies `NoteLifecycle`.
-pub(crate) fn note(txn: &mut Txn<'_, '_>, command: &NoteLifecycle) -> Result<Reply, StoreError> {
-    txn.put(META, META_LIFECYCLE, &command.progress)?;
-    Ok(Reply::Done)
+impl Apply for NoteLifecycle {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        txn.put(META, META_LIFECYCLE, &self.progress)?;
+        Ok(())
+    }
 }
 
-/// Applies `PauseLifecycle`.
-pub(crate) fn pause(txn: &mut Txn<'_, '_>, command: PauseLifecycle) -> Result<Reply, StoreError> {
-    if command.is_paused {
-        txn.put(META, META_LIFECYCLE_PAUSED, &1u64)?;
-    } else {
-        txn.delete(META, META_LIFECYCLE_PAUSED)?;
+impl Apply for PauseLifecycle {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        if self.is_paused {
+            txn.put(META, META_LIFECYCLE_PAUSED, &1u64)?;
+        } else {
+            txn.delete(META, META_LIFECYCLE_PAUSED)?;
+        }
+        Ok(())
     }
-    Ok(Reply::Done)
 }
 
-/// Applies `MoveVersions`, each version by itself.
-pub(crate) fn move_versions(txn: &mut Txn<'_, '_>, command: &MoveVersions) -> Result<Reply, Stop> {
-    let bucket = bucket::check(txn, txn.current, &command.bucket)?;
-    let mut moved = Vec::with_capacity(command.moves.len());
-    for version in &command.moves {
-        moved.push(match move_version(txn, &bucket, version) {
-            Err(Stop::Reject(_)) => false,
-            is_moved => is_moved?,
-        });
+impl DirectCall for PauseLifecycle {}
+
+/// Each version succeeds or fails by itself.
+impl Apply for MoveVersions {
+    type Output = Vec<bool>;
+
+    fn apply(self, txn: &mut Txn) -> Result<Vec<bool>, Stop> {
+        let bucket = bucket::check(txn, txn.current, &self.bucket)?;
+        let mut moved = Vec::with_capacity(self.moves.len());
+        for version in &self.moves {
+            moved.push(match move_version(txn, &bucket, version) {
+                Err(Stop::Reject(_)) => false,
+                is_moved => is_moved?,
+            });
+        }
+        Ok(moved)
     }
-    Ok(Reply::Moved(moved))
 }
 
 fn move_version(

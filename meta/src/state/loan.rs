@@ -8,57 +8,70 @@
 //! Invariant: every id that was lent is on loan, owned, freed, named by a queued `Free`, or
 //! deleted.
 //!
-//! Not here: which lease to lend from (the leader chooses it in prepare).
+//! Not here: which lease to lend from (the leader chooses it in `calls::loan`).
 
 use std::collections::BTreeMap;
 
-use consensus::{Rows, StoreError};
+use consensus::{Priority, Rows, StoreError};
 use serde_bytes::ByteBuf;
 use wire::ids::{BlockId, ContainerId, LoanId, LocalId, SessionId};
 use wire::limits::LOAN_IDS_MAX;
-use wire::om::{Rejection, ReleaseBlocks};
+use wire::om::{Rejection, ReleaseBlocks, WriteContext};
 
-use crate::state::command::{ExpireLoans, TakeLoan};
+use crate::state::command::{Apply, DirectCall, ExpireLoans, TakeLoan};
 use crate::state::schema::{LEASE, LOAN, LOAN_SESSION, LeaseRow, LoanRow, Work, decode, pair};
-use crate::state::{Lent, Reply, RowsExt, Stop, Txn, block, work};
+use crate::state::{Lent, RowsExt, Stop, Txn, block, work};
 
 /// Up to this many released ids are freed by the command itself. More are queued.
 const FREED_AT_ONCE_MAX: usize = 32;
 /// Maximum number of loans that one command ends.
 pub(crate) const LOANS_ENDED_MAX: usize = 100;
 
-/// Lends ids of a lease.
-pub(crate) fn take(txn: &mut Txn<'_, '_>, command: &TakeLoan) -> Result<Reply, Stop> {
-    let lease_key = command.lease.to_be_bytes();
-    let Some(mut lease) = txn.row::<LeaseRow>(LEASE, &lease_key)?.filter(|lease| lease.left() > 0)
-    else {
-        return Ok(Reply::LeaseExhausted);
-    };
-    let wanted = command.count.clamp(1, LOAN_IDS_MAX);
-    let count = u64::from(wanted).min(lease.left()) as u16;
-    let first = LocalId(lease.first.0 + lease.used);
-    lease.used += u64::from(count);
-    lease.is_ended = lease.used == lease.count;
-    let lent = Lent {
-        id: LoanId(txn.index),
-        container: lease.container,
-        generation: lease.generation,
-        first,
-        count,
-        pipeline: lease.pipeline.clone(),
-    };
-    let row = LoanRow {
-        id: lent.id,
-        session: command.context.session,
-        lease: command.lease,
-        taken_ms: txn.now_ms,
-        count,
-        left: full_bits(count),
-    };
-    txn.put(LEASE, &lease_key, &lease)?;
-    txn.put(LOAN, &pair(lent.container.0, first.0), &row)?;
-    txn.put_bytes(LOAN_SESSION, &pair(row.session.0, row.id.0), &pair(lent.container.0, first.0))?;
-    Ok(Reply::Lent(lent))
+/// Lends ids of a lease. Returns `None` if it has none left.
+impl Apply for TakeLoan {
+    type Output = Option<Lent>;
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
+    }
+
+    fn apply(self, txn: &mut Txn) -> Result<Option<Lent>, Stop> {
+        let lease_key = self.lease.to_be_bytes();
+        let Some(mut lease) =
+            txn.row::<LeaseRow>(LEASE, &lease_key)?.filter(|lease| lease.left() > 0)
+        else {
+            return Ok(None);
+        };
+        let wanted = self.count.clamp(1, LOAN_IDS_MAX);
+        let count = u64::from(wanted).min(lease.left()) as u16;
+        let first = LocalId(lease.first.0 + lease.used);
+        lease.used += u64::from(count);
+        lease.is_ended = lease.used == lease.count;
+        let lent = Lent {
+            id: LoanId(txn.index),
+            container: lease.container,
+            generation: lease.generation,
+            first,
+            count,
+            pipeline: lease.pipeline.clone(),
+        };
+        let row = LoanRow {
+            id: lent.id,
+            session: self.context.session,
+            lease: self.lease,
+            taken_ms: txn.now_ms,
+            count,
+            left: full_bits(count),
+        };
+        txn.put(LEASE, &lease_key, &lease)?;
+        txn.put(LOAN, &pair(lent.container.0, first.0), &row)?;
+        txn.put_bytes(
+            LOAN_SESSION,
+            &pair(row.session.0, row.id.0),
+            &pair(lent.container.0, first.0),
+        )?;
+        Ok(Some(lent))
+    }
 }
 
 fn full_bits(count: u16) -> ByteBuf {
@@ -146,41 +159,53 @@ pub(crate) fn first_of(row_key: &[u8]) -> (ContainerId, LocalId) {
     (ContainerId((number >> 64) as u64), LocalId(number as u64))
 }
 
-/// Applies `ReleaseBlocks`. Ids that are not on loan to the session are ignored, because they were
+/// Ids that are not on loan to the session are ignored, because they were
 /// committed or freed before.
-pub(crate) fn release(txn: &mut Txn<'_, '_>, command: &ReleaseBlocks) -> Result<Reply, Stop> {
-    if command.blocks.len() > usize::from(LOAN_IDS_MAX) {
-        return Err(
-            Rejection::Invalid(format!("more than {LOAN_IDS_MAX} blocks in one release")).into()
-        );
+impl Apply for ReleaseBlocks {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
     }
-    let session = command.context.session;
-    let mut loans = Loans::default();
-    let mut released = Vec::new();
-    for block in &command.blocks {
-        if loans.take_id(txn, session, *block)? {
-            released.push(*block);
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        if self.blocks.len() > usize::from(LOAN_IDS_MAX) {
+            return Err(Rejection::Invalid(format!(
+                "more than {LOAN_IDS_MAX} blocks in one release"
+            ))
+            .into());
         }
-    }
-    loans.store(txn)?;
-    if let Some(loan) = command.loan {
-        end_by_id(txn, session, loan)?;
-    }
-    if released.len() <= FREED_AT_ONCE_MAX {
+        let session = self.context.session;
+        let mut loans = Loans::default();
+        let mut released = Vec::new();
+        for block in &self.blocks {
+            if loans.take_id(txn, session, *block)? {
+                released.push(*block);
+            }
+        }
+        loans.store(txn)?;
+        if let Some(loan) = self.loan {
+            end_by_id(txn, session, loan)?;
+        }
+        if released.len() <= FREED_AT_ONCE_MAX {
+            for block in released {
+                block::free_lent(txn, block)?;
+            }
+            return Ok(());
+        }
+        let mut by_container: BTreeMap<ContainerId, Vec<LocalId>> = BTreeMap::new();
         for block in released {
-            block::free_lent(txn, block)?;
+            by_container.entry(block.container).or_default().push(block.local);
         }
-        return Ok(Reply::Done);
+        for (container, locals) in by_container {
+            work::queue(txn, Work::Free { container, runs: runs_of(locals) })?;
+        }
+        Ok(())
     }
-    let mut by_container: BTreeMap<ContainerId, Vec<LocalId>> = BTreeMap::new();
-    for block in released {
-        by_container.entry(block.container).or_default().push(block.local);
-    }
-    for (container, locals) in by_container {
-        work::queue(txn, Work::Free { container, runs: runs_of(locals) })?;
-    }
-    Ok(Reply::Done)
 }
+
+impl DirectCall for ReleaseBlocks {}
 
 fn runs_of(mut locals: Vec<LocalId>) -> Vec<(LocalId, u16)> {
     locals.sort_unstable();
@@ -230,15 +255,20 @@ fn drop_rows(
 }
 
 /// Ends loans that are older than the leader's setting allows.
-pub(crate) fn expire(txn: &mut Txn<'_, '_>, command: &ExpireLoans) -> Result<Reply, StoreError> {
-    let mut ended = 0;
-    for (container, first) in command.loans.iter().take(LOANS_ENDED_MAX) {
-        if let Some(row) = txn.row::<LoanRow>(LOAN, &pair(container.0, first.0))?
-            && row.taken_ms < command.taken_before_ms
-        {
-            end(txn, *container, *first, &row)?;
-            ended += 1;
+impl Apply for ExpireLoans {
+    type Output = u32;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+        let mut ended = 0;
+        for (container, first) in self.loans.iter().take(LOANS_ENDED_MAX) {
+            if let Some(row) = txn.row::<LoanRow>(LOAN, &pair(container.0, first.0))?
+                && row.taken_ms < self.taken_before_ms
+            {
+                end(txn, *container, *first, &row)?;
+                ended += 1;
+            }
         }
+        Ok(ended)
     }
-    Ok(Reply::Worked(ended))
 }

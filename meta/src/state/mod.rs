@@ -2,17 +2,20 @@
 //! every replica.
 //!
 //! ```text
-//!   entry --> decode --> clock --> in_session (repeat? refused?) --> apply of a module --> reply
-//!                                        |                                |
-//!                                        +-- request row: the reply ------+   a rejection undoes its changes
+//!   entry --> decode --> clock --> session (repeat? refused?) --> Apply::apply --> reply
+//!                                     |                               |
+//!                                     +--- request row: the reply ----+
 //! ```
+//!
+//! `command`, `reply` and `schema` are the stored formats. `machine` runs the steps above. Each
+//! other file has the commands and reads of one topic.
 //!
 //! Invariants:
 //! * A command that is rejected leaves no row but its stored reply.
 //! * A command writes at most `COMMAND_ROWS_MAX` rows. Larger work is queued (see `work`).
 //! * The places of versions ascend, even if the time goes back (see `time`).
 //!
-//! Not here: who proposes commands (see `server` and `workers`), answers to reads (see `answer`,
+//! Not here: who proposes commands (see `calls` and `workers`), answers to reads (see `calls`,
 //! which uses the same functions).
 
 pub(crate) mod access;
@@ -33,8 +36,10 @@ pub(crate) mod lifecycle;
 pub(crate) mod listing;
 pub(crate) mod loan;
 pub(crate) mod lock;
+mod machine;
 pub(crate) mod multipart;
 pub(crate) mod namespace;
+mod reply;
 mod restored;
 pub(crate) mod schema;
 pub(crate) mod session;
@@ -52,75 +57,19 @@ pub(crate) mod tests;
 
 use std::ops::ControlFlow;
 
-use consensus::{Entry, ReadView, Rows, StateMachine, StoreError, Table, WriteBatch};
+use consensus::{Rows, StoreError, Table, WriteBatch};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use wire::block::Pipeline;
 use wire::clock::UnixMs;
-use wire::ids::{
-    BucketId, ContainerId, Generation, LoanId, LocalId, SessionId, VersionId, WriteId,
-};
-use wire::limits::COMMAND_ROWS_MAX;
+use wire::ids::{BucketId, VersionId};
 use wire::names::{BucketName, VolumeName};
-use wire::om::{
-    BucketInfo, KeyCommitted, KeysDeleted, ObjectLock, Rejection, SettingsChanged, UploadCompleted,
-    Versioning,
-};
+use wire::om::{ObjectLock, Rejection, Versioning};
 use wire::operator::Quota;
 
-use crate::state::command::Command;
-use crate::state::schema::{
-    ClockRow, DefaultsRow, HandoverRow, META, META_ACCESS_VERSION, META_CLOCK, META_DEFAULTS,
-    TABLES, decode, encode,
-};
+pub(crate) use self::machine::OmState;
+pub(crate) use self::reply::{Lent, Output, Reply};
+use crate::state::schema::{DefaultsRow, META, META_ACCESS_VERSION, META_DEFAULTS, decode, encode};
 use crate::state::usage::UsageDeltas;
-
-/// Ids lent by one command. The leader adds the token.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lent {
-    pub(crate) id: LoanId,
-    pub(crate) container: ContainerId,
-    pub(crate) generation: Generation,
-    pub(crate) first: LocalId,
-    pub(crate) count: u16,
-    pub(crate) pipeline: Pipeline,
-}
-
-/// The replies of apply. Replies to commands with a context are stored in `request` rows, so this
-/// is a stable format: append only.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::large_enum_variant, reason = "made once and consumed at once")]
-pub(crate) enum Reply {
-    /// Done, with nothing to say.
-    Done,
-    /// The request does not fit the state.
-    Rejected(Rejection),
-    /// See `OpenSession`.
-    Session(SessionId),
-    /// See `TakeLoan`.
-    Lent(Lent),
-    /// The lease in `TakeLoan` has no ids left, so the leader must choose another. This reply is
-    /// not stored.
-    LeaseExhausted,
-    /// See `CreateBucket`.
-    Bucket(BucketInfo),
-    /// See `CommitKey`, `CopyKey`, `CommitPart`.
-    Committed(KeyCommitted),
-    /// See `DeleteKeys`.
-    Deleted(KeysDeleted),
-    /// See `CreateUpload`.
-    Upload(WriteId),
-    /// See `CompleteUpload`.
-    Completed(UploadCompleted),
-    /// See `BeginHandover`: None if nothing is due.
-    Handover(Option<HandoverRow>),
-    /// How many items were done. More may be left.
-    Worked(u32),
-    /// See `ChangeSettings`.
-    SettingsChanged(SettingsChanged),
-    /// See `MoveVersions`: whether each of them was moved.
-    Moved(Vec<bool>),
-}
 
 /// Why a command or call was stopped.
 #[derive(Debug)]
@@ -143,6 +92,8 @@ impl From<StoreError> for Stop {
     }
 }
 
+/// Counts for operators stop at this number.
+pub(crate) const COUNTED_MAX: usize = 10_000;
 /// Maximum number of damaged rows that one scan skips.
 pub(crate) const DAMAGED_PASSED_MAX: usize = 240;
 
@@ -289,6 +240,20 @@ pub(crate) trait RowsExt: Rows {
         Ok(Readable { rows, damaged, next })
     }
 
+    /// Counts the readable rows of a table, up to `COUNTED_MAX`.
+    fn count_rows(&self, table: Table) -> Result<u64, StoreError> {
+        let mut count = 0;
+        self.scan_readable(table, &[], None, &mut |_, _| {
+            count += 1;
+            Ok(if count >= COUNTED_MAX {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
+        })?;
+        Ok(count as u64)
+    }
+
     /// Returns what every call is checked against.
     fn current(&self) -> Result<Current, StoreError> {
         Ok(Current {
@@ -401,186 +366,6 @@ impl Rows for Txn<'_, '_> {
         visit: &mut consensus::Visit<'_>,
     ) -> Result<(), StoreError> {
         self.batch.scan_back(table, from, to, visit)
-    }
-}
-
-/// OM's state machine. Its fields are copies of rows, and changes that `finish_batch` writes to
-/// rows.
-#[derive(Default)]
-pub(crate) struct OmState {
-    clock: ClockRow,
-    clock_is_dirty: bool,
-    current: Current,
-    usage: UsageDeltas,
-}
-
-impl StateMachine for OmState {
-    type Reply = Reply;
-    const TABLES: &'static [Table] = TABLES;
-
-    fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Reply, StoreError> {
-        let (stamp, command) = Command::decode(entry.command).unwrap_or_else(|| {
-            panic!(
-                "command {} of the log was written by a newer version of this program",
-                entry.index
-            )
-        });
-
-        let before = self.clock;
-        let now_ms = self.clock.advance(stamp);
-        if let Command::ConfirmTime(_) = command {
-            self.clock.confirm(stamp.wall_ms);
-        }
-        self.clock_is_dirty |= self.clock != before;
-
-        let mut txn = Txn {
-            batch,
-            index: entry.index,
-            now_ms,
-            retention_ms: now_ms.max(stamp.floors.unwrap_or_default().retention_ms),
-            order_ms: self.clock.times().order_ms,
-            is_legacy: stamp.floors.is_none(),
-            current: self.current,
-            pending: &self.usage,
-            usage: UsageDeltas::default(),
-            ordinal: 0,
-            rows_written: 0,
-        };
-        let reply = run(&mut txn, command)?;
-        debug_assert!(
-            txn.rows_written() <= COMMAND_ROWS_MAX,
-            "{} rows by one command",
-            txn.rows_written()
-        );
-        let Txn { current, usage, .. } = txn;
-        self.current = current;
-        self.usage.merge(usage);
-        Ok(reply)
-    }
-
-    fn finish_batch(&mut self, batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
-        if self.clock_is_dirty {
-            usage::unless_damaged(batch.put(META, META_CLOCK, &encode(&self.clock)))?;
-            self.clock_is_dirty = false;
-        }
-        self.usage.write(batch)
-    }
-
-    fn restored(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
-        restored::raise_counts(batch, now_ms)
-    }
-
-    fn recovered(&mut self, view: &ReadView) -> Result<(), StoreError> {
-        *self = Self {
-            clock: view.row(META, META_CLOCK)?.unwrap_or_default(),
-            clock_is_dirty: false,
-            current: view.current()?,
-            // Changes that were not written were undone together with their commands.
-            usage: UsageDeltas::default(),
-        };
-        Ok(())
-    }
-}
-
-fn run(txn: &mut Txn<'_, '_>, command: Command) -> Result<Reply, StoreError> {
-    use session::{in_session, in_session_with_blocks};
-    match command {
-        Command::OpenSession(body) => session::open(txn, body),
-        Command::EndSession(body) => session::end(txn, body.session),
-        Command::AddLease(body) => lease::add(txn, body.lease),
-        Command::EndLeases(body) => lease::end(txn, &body.leases),
-        Command::DropLeases(body) => lease::drop_returned(txn, &body.leases),
-        Command::TakeLoan(body) => in_session(txn, body.context, |txn| loan::take(txn, &body)),
-        Command::ReleaseBlocks(body) => {
-            in_session(txn, body.context, |txn| loan::release(txn, &body))
-        }
-        Command::ExpireLoans(body) => loan::expire(txn, &body),
-        Command::WorkOff(body) => work::work_off(txn, &body.row_key),
-        Command::BeginHandover(body) => deletion::begin_handover(txn, &body),
-        Command::FinishHandover(body) => deletion::finish_handover(txn, &body),
-        Command::ExpireUploads(body) => multipart::expire_completed(txn, &body),
-        Command::CountUploads(body) => settled(txn, |txn| multipart::count_earlier(txn, &body)),
-        // It changes only the clock.
-        Command::ConfirmTime(_) => Ok(Reply::Done),
-        Command::PutUser(body) => access::put_user(txn, body),
-        Command::RetainAccessKeys(body) => access::retain(txn, &body.access_keys),
-        Command::CreateBucket(body) => {
-            in_session(txn, body.context, |txn| bucket::create(txn, body))
-        }
-        Command::DeleteBucket(body) => {
-            in_session(txn, body.context, |txn| bucket::delete(txn, &body))
-        }
-        Command::SetBucketVersioning(body) => {
-            in_session(txn, body.context, |txn| bucket::set_versioning(txn, &body))
-        }
-        Command::SetObjectLock(body) => {
-            in_session(txn, body.context, |txn| bucket::set_lock(txn, &body))
-        }
-        Command::ChangeSettings(body) => {
-            in_session(txn, body.context, |txn| settings::change(txn, body))
-        }
-        Command::PutBucketConfig(body) => {
-            in_session(txn, body.context, |txn| bucket_config::put(txn, body))
-        }
-        Command::DeleteBucketConfig(body) => {
-            in_session(txn, body.context, |txn| bucket_config::delete(txn, &body))
-        }
-        Command::CommitKey(body) => {
-            let write_id = body.context.write_id();
-            let first = body.blocks.first().map(|entry| (write_id, entry.block));
-            in_session_with_blocks(txn, body.context, first, |txn| key::commit(txn, body))
-        }
-        Command::DeleteKeys(body) => in_session(txn, body.context, |txn| key::delete(txn, &body)),
-        Command::CopyKey(body) => in_session(txn, body.context, |txn| copy::copy(txn, body)),
-        Command::CreateUpload(body) => {
-            in_session(txn, body.context, |txn| multipart::create(txn, body))
-        }
-        Command::CommitPart(body) => {
-            let first = body.blocks.first().map(|entry| (body.upload, entry.block));
-            in_session_with_blocks(txn, body.context, first, |txn| {
-                multipart::commit_part(txn, body)
-            })
-        }
-        Command::CompleteUpload(body) => {
-            in_session(txn, body.context, |txn| multipart::complete(txn, &body))
-        }
-        Command::AbortUpload(body) => {
-            in_session(txn, body.context, |txn| multipart::abort(txn, &body))
-        }
-        Command::NoteLifecycle(body) => lifecycle::note(txn, &body),
-        Command::PauseLifecycle(body) => lifecycle::pause(txn, body),
-        Command::MoveVersions(body) => settled(txn, |txn| lifecycle::move_versions(txn, &body)),
-        Command::RetireContainer(body) => lease::retire(txn, body.container),
-        Command::InitDefaults(body) => bucket::init_defaults(txn, body.replication),
-        Command::SetDefaultReplication(body) => {
-            settled(txn, |txn| bucket::set_replication(txn, body))
-        }
-        Command::CreateVolume(body) => settled(txn, |txn| volume::create(txn, body)),
-        Command::SetVolume(body) => settled(txn, |txn| volume::set(txn, body)),
-        Command::DeleteVolume(body) => settled(txn, |txn| volume::delete(txn, &body)),
-        Command::CreateNamespaceBucket(body) => settled(txn, |txn| namespace::create(txn, body)),
-        Command::SetBucketQuota(body) => settled(txn, |txn| namespace::set_quota(txn, body)),
-        Command::DeleteNamespaceBucket(body) => settled(txn, |txn| namespace::delete(txn, &body)),
-        Command::SetEncryptionKey(body) => settled(txn, |txn| encryption_key::set(txn, body)),
-        Command::DropDamagedKey(body) => settled(txn, |txn| damage::drop_key(txn, &body)),
-    }
-}
-
-/// Runs a command. If it is rejected, its changes are undone.
-pub(crate) fn settled(
-    txn: &mut Txn<'_, '_>,
-    run: impl FnOnce(&mut Txn<'_, '_>) -> Result<Reply, Stop>,
-) -> Result<Reply, StoreError> {
-    let current = txn.current;
-    match run(txn) {
-        Ok(reply) => Ok(reply),
-        Err(Stop::Fault(error)) => Err(error),
-        Err(Stop::Reject(rejection)) => {
-            txn.batch.rollback_entry()?;
-            txn.usage = UsageDeltas::default();
-            txn.current = current;
-            Ok(Reply::Rejected(rejection))
-        }
     }
 }
 

@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use consensus::{Rows, StoreError};
+use consensus::{Priority, Rows, StoreError};
 use serde_bytes::ByteBuf;
 use wire::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind, Etag};
 use wire::ids::{BucketId, WriteId};
@@ -28,11 +28,11 @@ use wire::limits::{PART_BYTES_MIN, PART_CHECKSUM_BYTES_MAX, PARTS_MAX};
 use wire::names::KeyName;
 use wire::om::{
     AbortUpload, CommitPart, CompleteUpload, CompletedPart, CreateUpload, KeyCommitted, KeyHead,
-    ListParts, PartPage, PartRun, Rejection, UploadCompleted, VersionName,
+    ListParts, PartPage, PartRun, Rejection, UploadCompleted, VersionName, WriteContext,
 };
 
 use crate::state::checksum::{PartSums, combine, etag_of, value_of};
-use crate::state::command::{CountUploads, ExpireUploads};
+use crate::state::command::{Apply, CountUploads, DirectCall, ExpireUploads};
 use crate::state::key::Taken;
 use crate::state::schema::{
     KeyRest, KeyRow, KeyState, PART, PartRow, UPLOAD, UPLOAD_DONE, UPLOAD_ORDER, UploadDoneRow,
@@ -40,8 +40,8 @@ use crate::state::schema::{
 };
 use crate::state::version::{self, Cause};
 use crate::state::{
-    Bucket, Reply, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock,
-    upload_usage, work,
+    Bucket, RowsExt, Stop, Txn, block, bucket, deletion, end_of, key, layout, lock, upload_usage,
+    work,
 };
 
 /// Maximum number of completed uploads that one command forgets. Each takes two rows.
@@ -69,34 +69,44 @@ pub(crate) fn get(
     if row.completed.is_some() { Err(Rejection::NoSuchUpload.into()) } else { Ok(row) }
 }
 
-pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateUpload) -> Result<Reply, Stop> {
-    let bucket = bucket::check(txn, txn.current, &command.bucket)?;
-    // Refuse what Complete would refuse. The default retention is added then.
-    lock::settings_of_new(&bucket, command.options.settings.clone(), txn.retention_ms)?;
-    let upload = command.context.write_id();
+impl Apply for CreateUpload {
+    type Output = WriteId;
 
-    // The objects of a bucket with all the keys that it may have can still be overwritten, by one
-    // upload each.
-    let is_exempt = bucket.quota.count.is_none() || is_sole_overwrite(txn, &bucket, &command.key)?;
-    upload_usage::begin(txn, &bucket, upload, is_exempt)?;
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
+    }
 
-    let row = UploadRow {
-        key: command.key,
-        created_index: txn.index,
-        initiated_ms: txn.now_ms,
-        owner: command.owner,
-        storage_class: command.storage_class,
-        replication: command.replication,
-        attributes: command.attributes,
-        checksum: command.checksum,
-        completed: None,
-        options: command.options,
-    };
-    txn.put(UPLOAD, &upload_row_key(bucket.id, upload), &row)?;
-    let order_key = upload_order_row_key(bucket.id, row.key.as_bytes(), txn.index);
-    txn.put_bytes(UPLOAD_ORDER, &order_key, &upload.to_row_key())?;
-    Ok(Reply::Upload(upload))
+    fn apply(self, txn: &mut Txn) -> Result<WriteId, Stop> {
+        let bucket = bucket::check(txn, txn.current, &self.bucket)?;
+        // Refuse what Complete would refuse. The default retention is added then.
+        lock::settings_of_new(&bucket, self.options.settings.clone(), txn.retention_ms)?;
+        let upload = self.context.write_id();
+
+        // The objects of a bucket with all the keys that it may have can still be overwritten, by
+        // one upload each.
+        let is_exempt = bucket.quota.count.is_none() || is_sole_overwrite(txn, &bucket, &self.key)?;
+        upload_usage::begin(txn, &bucket, upload, is_exempt)?;
+
+        let row = UploadRow {
+            key: self.key,
+            created_index: txn.index,
+            initiated_ms: txn.now_ms,
+            owner: self.owner,
+            storage_class: self.storage_class,
+            replication: self.replication,
+            attributes: self.attributes,
+            checksum: self.checksum,
+            completed: None,
+            options: self.options,
+        };
+        txn.put(UPLOAD, &upload_row_key(bucket.id, upload), &row)?;
+        let order_key = upload_order_row_key(bucket.id, row.key.as_bytes(), txn.index);
+        txn.put_bytes(UPLOAD_ORDER, &order_key, &upload.to_row_key())?;
+        Ok(upload)
+    }
 }
+
+impl DirectCall for CreateUpload {}
 
 /// Whether a new upload would replace an object for which no other upload is in progress.
 fn is_sole_overwrite(rows: &impl Rows, bucket: &Bucket, key: &KeyName) -> Result<bool, StoreError> {
@@ -106,129 +116,153 @@ fn is_sole_overwrite(rows: &impl Rows, bucket: &Bucket, key: &KeyName) -> Result
         && rows.seek(UPLOAD_ORDER, &from, Some(&to))?.is_none())
 }
 
-/// Applies `CountUploads`.
-pub(crate) fn count_earlier(txn: &mut Txn<'_, '_>, command: &CountUploads) -> Result<Reply, Stop> {
-    let mut counted = 0;
-    for (bucket, upload) in command.uploads.iter().copied().take(upload_usage::UPLOADS_COUNTED_MAX)
-    {
-        let row = txn.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
-        if row.is_some_and(|row| row.completed.is_none())
-            && let Some(bucket) = bucket::by_id(txn, bucket)?
+impl Apply for CountUploads {
+    type Output = u32;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+        let mut counted = 0;
+        for (bucket, upload) in self.uploads.iter().copied().take(upload_usage::UPLOADS_COUNTED_MAX)
         {
-            counted += u32::from(upload_usage::adopt(txn, &bucket, upload)?);
+            let row = txn.row::<UploadRow>(UPLOAD, &upload_row_key(bucket, upload))?;
+            if row.is_some_and(|row| row.completed.is_none())
+                && let Some(bucket) = bucket::by_id(txn, bucket)?
+            {
+                counted += u32::from(upload_usage::adopt(txn, &bucket, upload)?);
+            }
         }
+        Ok(counted)
     }
-    Ok(Reply::Worked(counted))
 }
 
-/// Applies `CommitPart`. From now on the part's blocks belong to the upload.
-pub(crate) fn commit_part(txn: &mut Txn<'_, '_>, command: CommitPart) -> Result<Reply, Stop> {
-    let bucket = bucket::check(txn, txn.current, &command.bucket)?;
-    if !(1..=PARTS_MAX).contains(&command.part) {
-        return Err(Rejection::Invalid(format!("part numbers run from 1 to {PARTS_MAX}")).into());
-    }
-    let upload = get(txn, bucket.id, &command.key, command.upload)?;
-    let session = command.context.session;
-    let size = key::stored_size(command.size, upload.attributes.encryption.as_ref());
-    let loans = match key::take_blocks(txn, session, command.upload, size, &command.blocks)? {
-        Taken::Now(loans) => loans,
-        Taken::Earlier(reply) => return Ok(reply),
-    };
-    let row_key = part_row_key(command.upload, command.part);
-    let old = txn.row::<PartRow>(PART, &row_key)?;
-    let old_size = old.as_ref().map_or(0, |old| old.size);
-    upload_usage::replace_part(txn, &bucket, command.upload, old_size, command.size)?;
-    loans.store(txn)?;
-    block::own(txn, &command.blocks, command.upload, &bucket, &command.key)?;
-    let row = PartRow {
-        size: command.size,
-        etag: command.etag,
-        modified_ms: txn.now_ms,
-        checksums: command.checksums,
-        blocks: command.blocks,
-    };
-    txn.put(PART, &row_key, &row)?;
-    if let Some(old) = old {
-        deletion::release_blocks(txn, command.upload, &old.blocks)?;
-    }
-    Ok(Reply::Committed(KeyCommitted {
-        version: txn.key_version(&bucket),
-        modified_ms: txn.now_ms,
-    }))
-}
+/// From now on the part's blocks belong to the upload.
+impl Apply for CommitPart {
+    type Output = KeyCommitted;
 
-pub(crate) fn complete(txn: &mut Txn<'_, '_>, command: &CompleteUpload) -> Result<Reply, Stop> {
-    let bucket = bucket::check(txn, txn.current, &command.bucket)?;
-    let upload = any(txn, bucket.id, &command.key, command.upload)?;
-    if let Some(completed) = upload.completed {
-        return if is_repeat(command, &completed) {
-            Ok(Reply::Completed(completed))
-        } else {
-            Err(Rejection::NoSuchUpload.into())
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
+    }
+
+    fn apply(self, txn: &mut Txn) -> Result<KeyCommitted, Stop> {
+        let bucket = bucket::check(txn, txn.current, &self.bucket)?;
+        if !(1..=PARTS_MAX).contains(&self.part) {
+            return Err(
+                Rejection::Invalid(format!("part numbers run from 1 to {PARTS_MAX}")).into()
+            );
+        }
+        let upload = get(txn, bucket.id, &self.key, self.upload)?;
+        let session = self.context.session;
+        let size = key::stored_size(self.size, upload.attributes.encryption.as_ref());
+        let loans = match key::take_blocks(txn, session, self.upload, size, &self.blocks)? {
+            Taken::Now(loans) => loans,
+            Taken::Earlier(reply) => return Ok(reply),
         };
+        let row_key = part_row_key(self.upload, self.part);
+        let old = txn.row::<PartRow>(PART, &row_key)?;
+        let old_size = old.as_ref().map_or(0, |old| old.size);
+        upload_usage::replace_part(txn, &bucket, self.upload, old_size, self.size)?;
+        loans.store(txn)?;
+        block::own(txn, &self.blocks, self.upload, &bucket, &self.key)?;
+        let row = PartRow {
+            size: self.size,
+            etag: self.etag,
+            modified_ms: txn.now_ms,
+            checksums: self.checksums,
+            blocks: self.blocks,
+        };
+        txn.put(PART, &row_key, &row)?;
+        if let Some(old) = old {
+            deletion::release_blocks(txn, self.upload, &old.blocks)?;
+        }
+        Ok(KeyCommitted { version: txn.key_version(&bucket), modified_ms: txn.now_ms })
     }
-    let parts = chosen_parts(txn, command)?;
-    check_sizes(&parts)?;
-    let sums: Vec<PartSums<'_>> = parts
-        .iter()
-        .map(|(_, row)| PartSums { size: row.size, etag: row.etag, checksums: &row.checksums })
-        .collect();
-    let size = parts.iter().map(|(_, row)| row.size).sum();
-    check_expected(command, size, &sums)?;
-
-    let version = txn.key_version(&bucket);
-    let checksums = object_checksums(upload.checksum, &sums);
-    let wanted = upload.checksum.map_or(ChecksumAlgorithm::Crc64Nvme, |(algorithm, _)| algorithm);
-    let completed = UploadCompleted {
-        version,
-        etag: etag_of(sums.iter().map(|part| part.etag)),
-        checksum: checksums.iter().find(|checksum| checksum.algorithm == wanted).cloned(),
-        size,
-        version_name: bucket
-            .is_versioning_enabled()
-            .then(|| VersionName::Id(version.at(txn.now_ms))),
-    };
-    let settings =
-        lock::settings_of_new(&bucket, upload.options.settings.clone(), txn.retention_ms)?;
-    upload_usage::end(txn, &bucket, command.upload)?;
-    version::replace_current(
-        txn,
-        &bucket,
-        &command.key,
-        Cause::Complete,
-        command.condition.clone(),
-        |txn| {
-            let blocks = parts.iter().flat_map(|(_, row)| row.blocks.iter().copied());
-            let data = layout::store(txn, command.upload, blocks)?;
-            Ok(Some(KeyRow {
-                head: KeyHead {
-                    size,
-                    etag: completed.etag,
-                    modified_ms: txn.now_ms,
-                    owner: upload.owner.id.clone(),
-                    storage_class: upload.storage_class,
-                    checksum: upload.checksum,
-                    version: None,
-                },
-                rest: KeyRest {
-                    version,
-                    write_id: command.upload,
-                    replication: upload.replication,
-                    attributes: upload.attributes.clone(),
-                    checksums,
-                    parts: part_runs(parts.iter().map(|(_, row)| row.size)),
-                    data,
-                    part_checksums: part_checksums(upload.checksum, &sums),
-                    state: KeyState { settings, ..KeyState::default() },
-                },
-            }))
-        },
-    )?;
-    let used = number_runs(parts.iter().map(|(part, _)| *part));
-    work::queue(txn, Work::Parts { upload: command.upload, used })?;
-    finish(txn, bucket.id, command.upload, upload, completed.clone())?;
-    Ok(Reply::Completed(completed))
 }
+
+impl DirectCall for CommitPart {}
+
+impl Apply for CompleteUpload {
+    type Output = UploadCompleted;
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
+    }
+
+    fn apply(self, txn: &mut Txn) -> Result<UploadCompleted, Stop> {
+        let bucket = bucket::check(txn, txn.current, &self.bucket)?;
+        let upload = any(txn, bucket.id, &self.key, self.upload)?;
+        if let Some(completed) = upload.completed {
+            return if is_repeat(&self, &completed) {
+                Ok(completed)
+            } else {
+                Err(Rejection::NoSuchUpload.into())
+            };
+        }
+        let parts = chosen_parts(txn, &self)?;
+        check_sizes(&parts)?;
+        let sums: Vec<PartSums<'_>> = parts
+            .iter()
+            .map(|(_, row)| PartSums { size: row.size, etag: row.etag, checksums: &row.checksums })
+            .collect();
+        let size = parts.iter().map(|(_, row)| row.size).sum();
+        check_expected(&self, size, &sums)?;
+
+        let version = txn.key_version(&bucket);
+        let checksums = object_checksums(upload.checksum, &sums);
+        let wanted =
+            upload.checksum.map_or(ChecksumAlgorithm::Crc64Nvme, |(algorithm, _)| algorithm);
+        let completed = UploadCompleted {
+            version,
+            etag: etag_of(sums.iter().map(|part| part.etag)),
+            checksum: checksums.iter().find(|checksum| checksum.algorithm == wanted).cloned(),
+            size,
+            version_name: bucket
+                .is_versioning_enabled()
+                .then(|| VersionName::Id(version.at(txn.now_ms))),
+        };
+        let settings =
+            lock::settings_of_new(&bucket, upload.options.settings.clone(), txn.retention_ms)?;
+        upload_usage::end(txn, &bucket, self.upload)?;
+        version::replace_current(
+            txn,
+            &bucket,
+            &self.key,
+            Cause::Complete,
+            self.condition.clone(),
+            |txn| {
+                let blocks = parts.iter().flat_map(|(_, row)| row.blocks.iter().copied());
+                let data = layout::store(txn, self.upload, blocks)?;
+                Ok(Some(KeyRow {
+                    head: KeyHead {
+                        size,
+                        etag: completed.etag,
+                        modified_ms: txn.now_ms,
+                        owner: upload.owner.id.clone(),
+                        storage_class: upload.storage_class,
+                        checksum: upload.checksum,
+                        version: None,
+                    },
+                    rest: KeyRest {
+                        version,
+                        write_id: self.upload,
+                        replication: upload.replication,
+                        attributes: upload.attributes.clone(),
+                        checksums,
+                        parts: part_runs(parts.iter().map(|(_, row)| row.size)),
+                        data,
+                        part_checksums: part_checksums(upload.checksum, &sums),
+                        state: KeyState { settings, ..KeyState::default() },
+                    },
+                }))
+            },
+        )?;
+        let used = number_runs(parts.iter().map(|(part, _)| *part));
+        work::queue(txn, Work::Parts { upload: self.upload, used })?;
+        finish(txn, bucket.id, self.upload, upload, completed.clone())?;
+        Ok(completed)
+    }
+}
+
+impl DirectCall for CompleteUpload {}
 
 /// Whether a Complete for a completed upload asks for the object that the upload became.
 ///
@@ -431,13 +465,24 @@ pub(crate) fn runs_contain(runs: &[(u32, u32)], number: u32) -> bool {
     behind > 0 && number - runs[behind - 1].0 < runs[behind - 1].1
 }
 
-pub(crate) fn abort(txn: &mut Txn<'_, '_>, command: &AbortUpload) -> Result<Reply, Stop> {
-    let bucket = bucket::check(txn, txn.current, &command.bucket)?;
-    let row = get(txn, bucket.id, &command.key, command.upload)?;
-    upload_usage::end(txn, &bucket, command.upload)?;
-    drop_upload(txn, bucket.id, command.upload, &row)?;
-    Ok(Reply::Done)
+impl Apply for AbortUpload {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn context(&self) -> Option<WriteContext> {
+        Some(self.context)
+    }
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let bucket = bucket::check(txn, txn.current, &self.bucket)?;
+        let row = get(txn, bucket.id, &self.key, self.upload)?;
+        upload_usage::end(txn, &bucket, self.upload)?;
+        drop_upload(txn, bucket.id, self.upload, &row)?;
+        Ok(())
+    }
 }
+
+impl DirectCall for AbortUpload {}
 
 /// Deletes an upload's rows and queues its parts for deletion. Writes three rows.
 pub(crate) fn drop_upload(
@@ -456,21 +501,24 @@ pub(crate) fn drop_upload(
 }
 
 /// Forgets completed uploads that are older than the leader's setting allows.
-pub(crate) fn expire_completed(
-    txn: &mut Txn<'_, '_>,
-    command: &ExpireUploads,
-) -> Result<Reply, StoreError> {
-    let mut expired = 0;
-    for row_key in command.rows.iter().take(UPLOADS_EXPIRED_MAX) {
-        let done = txn.row::<UploadDoneRow>(UPLOAD_DONE, row_key)?;
-        let Some(done) = done.filter(|done| done.completed_ms < command.completed_before_ms) else {
-            continue;
-        };
-        txn.delete(UPLOAD, &upload_row_key(done.bucket, done.upload))?;
-        txn.delete(UPLOAD_DONE, row_key)?;
-        expired += 1;
+impl Apply for ExpireUploads {
+    type Output = u32;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+        let mut expired = 0;
+        for row_key in self.rows.iter().take(UPLOADS_EXPIRED_MAX) {
+            let done = txn.row::<UploadDoneRow>(UPLOAD_DONE, row_key)?;
+            let Some(done) = done.filter(|done| done.completed_ms < self.completed_before_ms)
+            else {
+                continue;
+            };
+            txn.delete(UPLOAD, &upload_row_key(done.bucket, done.upload))?;
+            txn.delete(UPLOAD_DONE, row_key)?;
+            expired += 1;
+        }
+        Ok(expired)
     }
-    Ok(Reply::Worked(expired))
 }
 
 pub(crate) fn list_parts(

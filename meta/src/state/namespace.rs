@@ -8,7 +8,7 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use consensus::{Priority, Rows, StoreError};
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, WriteId};
 use wire::names::{BucketName, KeyName, VolumeName};
 use wire::om::{BucketSettings, Rejection, UserId, UserInfo};
@@ -18,53 +18,60 @@ use wire::operator::{
     SetBucketQuota,
 };
 
+use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{
     ACCESS, ACCESS_USER, BLOCK, BLOCK_REF, BUCKET, BUCKET_CONFIG, BUCKET_ID, BlockRefRow, BlockRow,
     BlockState, BucketRow, KEY, NULL_VERSION, UPLOAD, UPLOAD_ORDER, UserRow, VERSION,
     access_row_key, bucket_of_row_key, bucket_row_key, corrupt, decode,
 };
 use crate::state::usage::{self, bucket_usage_key};
-use crate::state::{Reply, RowsExt, Stop, Txn, after, bucket, end_of, listing, volume};
+use crate::state::{RowsExt, Stop, Txn, after, bucket, end_of, listing, volume};
 
 /// Maximum number of further owners of a block that are shown. Any number of copies can share a
 /// block.
 const OWNERS_SHOWN_MAX: usize = 16;
 
-pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateNamespaceBucket) -> Result<Reply, Stop> {
-    let CreateNamespaceBucket { volume, name, owner, quota, source } = command;
-    if !volume::exists(txn, &volume)? {
-        return Err(Rejection::NoSuchVolume.into());
-    }
-    if let Some(row) = bucket::row(txn, &volume, &name)? {
-        let is_same = row.owner.id == owner && row.quota == quota && row.source == source;
-        return if is_same {
-            Ok(Reply::Done)
-        } else {
-            Err(Rejection::BucketExists { owner: row.owner.id }.into())
-        };
-    }
-    if let Some(source) = &source {
-        if quota != Quota::default() {
-            return Err(
-                Rejection::Invalid("a link has no bounds: its source has".to_owned()).into()
-            );
+impl Apply for CreateNamespaceBucket {
+    type Output = ();
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let Self { volume, name, owner, quota, source } = self;
+        if !volume::exists(txn, &volume)? {
+            return Err(Rejection::NoSuchVolume.into());
         }
-        bucket::check_link(txn, &volume, &name, source)?;
+        if let Some(row) = bucket::row(txn, &volume, &name)? {
+            let is_same = row.owner.id == owner && row.quota == quota && row.source == source;
+            return if is_same {
+                Ok(())
+            } else {
+                Err(Rejection::BucketExists { owner: row.owner.id }.into())
+            };
+        }
+        if let Some(source) = &source {
+            if quota != Quota::default() {
+                return Err(
+                    Rejection::Invalid("a link has no bounds: its source has".to_owned()).into()
+                );
+            }
+            bucket::check_link(txn, &volume, &name, source)?;
+        }
+        let row = BucketRow {
+            id: BucketId(txn.index),
+            owner: user(txn, owner)?,
+            created_ms: txn.now_ms,
+            location: String::new(),
+            config_version: 1,
+            replication: None,
+            quota,
+            source,
+            settings: BucketSettings::default(),
+        };
+        bucket::add(txn, &volume, &name, &row)?;
+        Ok(())
     }
-    let row = BucketRow {
-        id: BucketId(txn.index),
-        owner: user(txn, owner)?,
-        created_ms: txn.now_ms,
-        location: String::new(),
-        config_version: 1,
-        replication: None,
-        quota,
-        source,
-        settings: BucketSettings::default(),
-    };
-    bucket::add(txn, &volume, &name, &row)?;
-    Ok(Reply::Done)
 }
+
+impl DirectCall for CreateNamespaceBucket {}
 
 /// Returns a user. If the user is unknown, its id is also its display name.
 fn user(rows: &impl Rows, id: UserId) -> Result<UserInfo, StoreError> {
@@ -76,22 +83,32 @@ fn user(rows: &impl Rows, id: UserId) -> Result<UserInfo, StoreError> {
     }))
 }
 
-/// Applies `SetBucketQuota`. For a link, it changes the bucket that the link leads to. If more is
+/// For a link, it changes the bucket that the link leads to. If more is
 /// used than a new quota allows, only changes that use even more are refused.
-pub(crate) fn set_quota(txn: &mut Txn<'_, '_>, command: SetBucketQuota) -> Result<Reply, Stop> {
-    let (found, row) = bucket::resolve(txn, command.volume, command.name)?;
-    let row_key = bucket_row_key(found.volume.as_str(), found.name.as_str());
-    txn.put(BUCKET, &row_key, &BucketRow { quota: command.quota, ..row })?;
-    Ok(Reply::Done)
+impl Apply for SetBucketQuota {
+    type Output = ();
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let (found, row) = bucket::resolve(txn, self.volume, self.name)?;
+        let row_key = bucket_row_key(found.volume.as_str(), found.name.as_str());
+        txn.put(BUCKET, &row_key, &BucketRow { quota: self.quota, ..row })?;
+        Ok(())
+    }
 }
 
-pub(crate) fn delete(
-    txn: &mut Txn<'_, '_>,
-    command: &DeleteNamespaceBucket,
-) -> Result<Reply, Stop> {
-    let row = bucket::row(txn, &command.volume, &command.name)?.ok_or(Rejection::NoSuchBucket)?;
-    bucket::remove(txn, &command.volume, &command.name, &row)
+impl DirectCall for SetBucketQuota {}
+
+impl Apply for DeleteNamespaceBucket {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let row = bucket::row(txn, &self.volume, &self.name)?.ok_or(Rejection::NoSuchBucket)?;
+        bucket::remove(txn, &self.volume, &self.name, &row)
+    }
 }
+
+impl DirectCall for DeleteNamespaceBucket {}
 
 /// Answers `ListNamespaceBuckets`. A link shows the quota and usage of its source, or none if the
 /// source is gone.

@@ -13,15 +13,15 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use consensus::{Priority, Rows, StoreError};
 use wire::ids::{BlockId, SessionId, VersionId, WriteId};
 use wire::om::{KeyCommitted, Rejection, WriteContext};
 
-use crate::state::command::OpenSession;
+use crate::state::command::{Apply, Command, EndSession, OpenSession};
 use crate::state::schema::{
     BLOCK, BlockRow, REQUEST, SESSION, SESSION_NONCE, SessionRow, Work, pair,
 };
-use crate::state::{Reply, RowsExt, Stop, Txn, settled, work};
+use crate::state::{Reply, RowsExt, Stop, Txn, work};
 
 /// Replies are dropped when this many are acknowledged, so that the session's row is written only
 /// once per step.
@@ -30,27 +30,33 @@ const ACKNOWLEDGE_STEP: u64 = 64;
 const REPLIES_DROPPED_MAX: usize = 80;
 
 /// Opens a session, or returns the one that was opened with this nonce.
-pub(crate) fn open(txn: &mut Txn<'_, '_>, command: OpenSession) -> Result<Reply, StoreError> {
-    let same = match txn.row::<SessionId>(SESSION_NONCE, &command.nonce)? {
-        Some(session) => {
-            txn.row::<SessionRow>(SESSION, &session.to_be_bytes())?.map(|row| (session, row))
+impl Apply for OpenSession {
+    type Output = SessionId;
+    // A gateway cannot delete anything without a session.
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<SessionId, Stop> {
+        let same = match txn.row::<SessionId>(SESSION_NONCE, &self.nonce)? {
+            Some(session) => {
+                txn.row::<SessionRow>(SESSION, &session.to_be_bytes())?.map(|row| (session, row))
+            }
+            None => None,
+        };
+        if let Some((session, _)) = same.filter(|(_, row)| !row.is_ended) {
+            return Ok(session);
         }
-        None => None,
-    };
-    if let Some((session, _)) = same.filter(|(_, row)| !row.is_ended) {
-        return Ok(Reply::Session(session));
+        let session = SessionId(txn.index);
+        let row = SessionRow {
+            nonce: self.nonce,
+            opened_ms: txn.now_ms,
+            is_ended: false,
+            low_water: 0,
+            gateway: self.gateway,
+        };
+        txn.put(SESSION, &session.to_be_bytes(), &row)?;
+        txn.put(SESSION_NONCE, &row.nonce, &session)?;
+        Ok(session)
     }
-    let session = SessionId(txn.index);
-    let row = SessionRow {
-        nonce: command.nonce,
-        opened_ms: txn.now_ms,
-        is_ended: false,
-        low_water: 0,
-        gateway: command.gateway,
-    };
-    txn.put(SESSION, &session.to_be_bytes(), &row)?;
-    txn.put(SESSION_NONCE, &row.nonce, &session)?;
-    Ok(Reply::Session(session))
 }
 
 /// Deletes the last rows of an ended session. The nonce may belong to a newer session by now, and
@@ -71,32 +77,28 @@ pub(crate) fn id_of(row_key: &[u8]) -> Option<SessionId> {
 }
 
 /// Ends a session: refuses its later commands, and queues the return of its loans.
-pub(crate) fn end(txn: &mut Txn<'_, '_>, session: SessionId) -> Result<Reply, StoreError> {
-    if let Some(row) = txn.row::<SessionRow>(SESSION, &session.to_be_bytes())?
-        && !row.is_ended
-    {
-        txn.put(SESSION, &session.to_be_bytes(), &SessionRow { is_ended: true, ..row })?;
-        work::queue(txn, Work::Session { session })?;
+impl Apply for EndSession {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let Self { session } = self;
+        if let Some(row) = txn.row::<SessionRow>(SESSION, &session.to_be_bytes())?
+            && !row.is_ended
+        {
+            txn.put(SESSION, &session.to_be_bytes(), &SessionRow { is_ended: true, ..row })?;
+            work::queue(txn, Work::Session { session })?;
+        }
+        Ok(())
     }
-    Ok(Reply::Done)
 }
 
-/// Runs a command of a session once. A repeat gets the same reply.
-pub(crate) fn in_session(
-    txn: &mut Txn<'_, '_>,
+/// Runs a command of a session once. A repeat gets the same reply. If the session and the reply are
+/// gone, the row of the first block still shows whether a commit succeeded.
+pub(super) fn run_once(
+    txn: &mut Txn,
     context: WriteContext,
-    run: impl FnOnce(&mut Txn<'_, '_>) -> Result<Reply, Stop>,
-) -> Result<Reply, StoreError> {
-    in_session_with_blocks(txn, context, None, run)
-}
-
-/// Like [`in_session`], for a command that commits blocks. If the session and the reply are gone,
-/// the row of the first block still shows whether the command succeeded.
-pub(crate) fn in_session_with_blocks(
-    txn: &mut Txn<'_, '_>,
-    context: WriteContext,
-    first_block: Option<(WriteId, BlockId)>,
-    run: impl FnOnce(&mut Txn<'_, '_>) -> Result<Reply, Stop>,
+    command: Command,
 ) -> Result<Reply, StoreError> {
     let request_key = context.write_id().to_row_key();
     if let Some(reply) = txn.row(REQUEST, &request_key)?
@@ -104,6 +106,7 @@ pub(crate) fn in_session_with_blocks(
     {
         return Ok(reply);
     }
+
     let refused = match txn.row::<SessionRow>(SESSION, &context.session.to_be_bytes())? {
         None if wire::planted::loan_outlives_session() => None,
         None => Some(Rejection::SessionEnded),
@@ -117,13 +120,14 @@ pub(crate) fn in_session_with_blocks(
         }
     };
     if let Some(rejection) = refused {
-        let earlier = match first_block {
+        let earlier = match command.first_block() {
             Some((write_id, block)) => earlier_success(txn, write_id, block)?,
             None => None,
         };
-        return Ok(earlier.unwrap_or(Reply::Rejected(rejection)));
+        return Ok(earlier.map_or(Reply::Rejected(rejection), Reply::Committed));
     }
-    let reply = settled(txn, run)?;
+
+    let reply = command.run(txn)?;
     if reply != Reply::LeaseExhausted {
         txn.put(REQUEST, &request_key, &reply)?;
     }
@@ -135,11 +139,11 @@ pub(crate) fn earlier_success(
     rows: &impl Rows,
     write_id: WriteId,
     block: BlockId,
-) -> Result<Option<Reply>, StoreError> {
+) -> Result<Option<KeyCommitted>, StoreError> {
     let row = rows.row::<BlockRow>(BLOCK, &block.to_row_key())?;
     Ok(row.filter(|row| row.owner == write_id).map(|row| {
         let version = VersionId { index: row.committed_index, ordinal: 0, order_ms: row.order_ms };
-        Reply::Committed(KeyCommitted { version, modified_ms: row.committed_ms })
+        KeyCommitted { version, modified_ms: row.committed_ms }
     }))
 }
 

@@ -9,10 +9,13 @@
 //!
 //! Not here: which times the leader believes (see `lock_clock`).
 
+use consensus::Priority;
 use wire::clock::UnixMs;
+use wire::operator::ConfirmTime;
 
-use crate::state::command::Stamp;
+use crate::state::command::{Apply, Stamp};
 use crate::state::schema::{ClockRow, Times};
+use crate::state::{Stop, Txn};
 
 impl Default for ClockRow {
     fn default() -> Self {
@@ -58,6 +61,16 @@ impl ClockRow {
     /// Applies `ConfirmTime`.
     pub(super) fn confirm(&mut self, wall_ms: UnixMs) {
         *self = Self::Times(Times { floor_ms: wall_ms, seen_ms: wall_ms, ..self.times() });
+    }
+}
+
+/// Changes only the clock, which the state machine sets before it applies a command.
+impl Apply for ConfirmTime {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, _: &mut Txn) -> Result<(), Stop> {
+        Ok(())
     }
 }
 

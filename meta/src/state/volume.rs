@@ -9,14 +9,15 @@
 
 use std::ops::ControlFlow;
 
-use consensus::{Rows, StoreError};
+use consensus::{Priority, Rows, StoreError};
 use wire::names::{S3_VOLUME, VolumeName};
 use wire::om::{QuotaUnit, Rejection, UserId};
 use wire::operator::{CreateVolume, DeleteVolume, ListVolumes, Quota, SetVolume, VolumeInfo};
 
+use crate::state::command::{Apply, DirectCall};
 use crate::state::schema::{VOLUME, VOLUME_OWNER, VolumeRow, owner_row_key};
 use crate::state::usage::{self, volume_usage_key};
-use crate::state::{Reply, RowsExt, Stop, Txn, after, end_of};
+use crate::state::{RowsExt, Stop, Txn, after, end_of};
 
 /// Returns a volume's row. Before its first bucket, `s3v` counts as a volume without an owner and
 /// quotas.
@@ -64,45 +65,64 @@ pub(crate) fn exists(rows: &impl Rows, name: &VolumeName) -> Result<bool, StoreE
     Ok(get(rows, name)?.is_some())
 }
 
-pub(crate) fn create(txn: &mut Txn<'_, '_>, command: CreateVolume) -> Result<Reply, Stop> {
-    let CreateVolume { name, owner, quota } = command;
-    if let Some(row) = get(txn, &name)? {
-        let is_same = row.owner == owner && row.quota == quota;
-        return if is_same { Ok(Reply::Done) } else { Err(Rejection::VolumeExists.into()) };
-    }
-    txn.put_bytes(VOLUME_OWNER, &owner_row_key(&owner, name.as_str()), &[])?;
-    put(txn, &name, VolumeRow { owner, created_ms: 0, quota, buckets: 0 })?;
-    Ok(Reply::Done)
-}
+impl Apply for CreateVolume {
+    type Output = ();
 
-/// Applies `SetVolume`. If more is used than a new quota allows, only changes that use even more
-/// are refused.
-pub(crate) fn set(txn: &mut Txn<'_, '_>, command: SetVolume) -> Result<Reply, Stop> {
-    let SetVolume { name, owner, quota } = command;
-    let mut row = get(txn, &name)?.ok_or(Rejection::NoSuchVolume)?;
-    if let Some(owner) = owner.filter(|owner| *owner != row.owner) {
-        txn.delete(VOLUME_OWNER, &owner_row_key(&row.owner, name.as_str()))?;
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let Self { name, owner, quota } = self;
+        if let Some(row) = get(txn, &name)? {
+            let is_same = row.owner == owner && row.quota == quota;
+            return if is_same { Ok(()) } else { Err(Rejection::VolumeExists.into()) };
+        }
         txn.put_bytes(VOLUME_OWNER, &owner_row_key(&owner, name.as_str()), &[])?;
-        row.owner = owner;
+        put(txn, &name, VolumeRow { owner, created_ms: 0, quota, buckets: 0 })?;
+        Ok(())
     }
-    row.quota = quota.unwrap_or(row.quota);
-    put(txn, &name, row)?;
-    Ok(Reply::Done)
 }
 
-pub(crate) fn delete(txn: &mut Txn<'_, '_>, command: &DeleteVolume) -> Result<Reply, Stop> {
-    let name = &command.name;
-    if name.as_str() == S3_VOLUME {
-        return Err(Rejection::Invalid(format!("volume {S3_VOLUME} cannot be deleted")).into());
+impl DirectCall for CreateVolume {}
+
+/// If more is used than a new quota allows, only changes that use even more
+/// are refused.
+impl Apply for SetVolume {
+    type Output = ();
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let Self { name, owner, quota } = self;
+        let mut row = get(txn, &name)?.ok_or(Rejection::NoSuchVolume)?;
+        if let Some(owner) = owner.filter(|owner| *owner != row.owner) {
+            txn.delete(VOLUME_OWNER, &owner_row_key(&row.owner, name.as_str()))?;
+            txn.put_bytes(VOLUME_OWNER, &owner_row_key(&owner, name.as_str()), &[])?;
+            row.owner = owner;
+        }
+        row.quota = quota.unwrap_or(row.quota);
+        put(txn, &name, row)?;
+        Ok(())
     }
-    let row = get(txn, name)?.ok_or(Rejection::NoSuchVolume)?;
-    if row.buckets > 0 {
-        return Err(Rejection::VolumeNotEmpty.into());
-    }
-    txn.delete(VOLUME_OWNER, &owner_row_key(&row.owner, name.as_str()))?;
-    txn.delete(VOLUME, name.as_str().as_bytes())?;
-    Ok(Reply::Done)
 }
+
+impl DirectCall for SetVolume {}
+
+impl Apply for DeleteVolume {
+    type Output = ();
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<(), Stop> {
+        let name = &self.name;
+        if name.as_str() == S3_VOLUME {
+            return Err(Rejection::Invalid(format!("volume {S3_VOLUME} cannot be deleted")).into());
+        }
+        let row = get(txn, name)?.ok_or(Rejection::NoSuchVolume)?;
+        if row.buckets > 0 {
+            return Err(Rejection::VolumeNotEmpty.into());
+        }
+        txn.delete(VOLUME_OWNER, &owner_row_key(&row.owner, name.as_str()))?;
+        txn.delete(VOLUME, name.as_str().as_bytes())?;
+        Ok(())
+    }
+}
+
+impl DirectCall for DeleteVolume {}
 
 /// Answers `ListVolumes` for one owner or for all.
 pub(crate) fn list(rows: &impl Rows, request: &ListVolumes) -> Result<Vec<VolumeInfo>, StoreError> {

@@ -9,10 +9,11 @@
 //!
 //! Not here: when steps run (see `workers`).
 
-use consensus::{Row, Rows, StoreError};
+use consensus::{Priority, Row, Rows, StoreError};
 use wire::block::BlockEntry;
 use wire::ids::{BlockId, BucketId, ContainerId, LocalId, SessionId, WriteId};
 
+use crate::state::command::{Apply, WorkOff};
 use crate::state::loan::LOANS_ENDED_MAX;
 use crate::state::schema::{
     LAYOUT, LOAN, LOAN_SESSION, LoanRow, PART, PartRow, UPLOAD, USAGE, UploadRow, WORK,
@@ -22,7 +23,7 @@ use crate::state::schema::{
 use crate::state::time::Cutoff;
 use crate::state::upload_usage::upload_usage_key;
 use crate::state::{
-    Reply, RowsExt, Txn, after, block, deletion, end_of, layout, lease, loan, multipart, session,
+    RowsExt, Stop, Txn, after, block, deletion, end_of, layout, lease, loan, multipart, session,
 };
 
 /// Maximum number of blocks that one step frees. Each takes two rows.
@@ -86,23 +87,30 @@ fn next_of(
 }
 
 /// Does the next piece of the work in a row.
-pub(crate) fn work_off(txn: &mut Txn<'_, '_>, row_key: &[u8]) -> Result<Reply, StoreError> {
-    let Some(row) = txn.row::<WorkRow>(WORK, row_key)? else { return Ok(Reply::Worked(0)) };
-    let left = match row.work {
-        Work::Release { write_id, blocks } => release(txn, write_id, blocks)?,
-        Work::Layout { write_id } => release_layout(txn, write_id)?,
-        Work::Free { container, runs } => free(txn, container, runs)?,
-        Work::Parts { upload, used } => drop_parts(txn, upload, used)?,
-        Work::Uploads { bucket } => drop_uploads(txn, bucket)?,
-        Work::Session { session } => reclaim_session(txn, session)?,
-    };
-    match left {
-        Some(work) => txn.put(WORK, row_key, &WorkRow { queued_ms: row.queued_ms, work })?,
-        None => {
-            txn.delete(WORK, row_key)?;
+impl Apply for WorkOff {
+    type Output = u32;
+    const PRIORITY: Priority = Priority::Freeing;
+
+    fn apply(self, txn: &mut Txn) -> Result<u32, Stop> {
+        let Some(row) = txn.row::<WorkRow>(WORK, &self.row_key)? else { return Ok(0) };
+        let left = match row.work {
+            Work::Release { write_id, blocks } => release(txn, write_id, blocks)?,
+            Work::Layout { write_id } => release_layout(txn, write_id)?,
+            Work::Free { container, runs } => free(txn, container, runs)?,
+            Work::Parts { upload, used } => drop_parts(txn, upload, used)?,
+            Work::Uploads { bucket } => drop_uploads(txn, bucket)?,
+            Work::Session { session } => reclaim_session(txn, session)?,
+        };
+        match left {
+            Some(work) => {
+                txn.put(WORK, &self.row_key, &WorkRow { queued_ms: row.queued_ms, work })?
+            }
+            None => {
+                txn.delete(WORK, &self.row_key)?;
+            }
         }
+        Ok(1)
     }
-    Ok(Reply::Worked(1))
 }
 
 fn release(

@@ -4,7 +4,7 @@
 //! ended here too. Leases that SCM granted to an earlier leader, but that were never logged, are
 //! returned.
 //!
-//! Not here: which lease a loan comes from (see `prepare`).
+//! Not here: which lease a loan comes from (see `calls::loan`).
 
 use std::collections::BTreeSet;
 
@@ -17,11 +17,10 @@ use wire::status::Failure;
 
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
-use crate::prepare;
 use crate::server::Om;
-use crate::state::RowsExt;
 use crate::state::command::{AddLease, DropLeases, EndLeases, InitDefaults};
 use crate::state::schema::{LeaseRow, META, META_DEFAULTS};
+use crate::state::{RowsExt, lease};
 
 /// OM asks for more ids when fewer than this are left. A gateway takes 256 at a time.
 const IDS_LOW: u64 = LEASE_IDS / 8;
@@ -63,7 +62,7 @@ fn publish(om: &Om, memory: &LeaderMemory) -> Result<Vec<(LeaseId, LeaseRow)>, F
 }
 
 fn leases(om: &Om) -> Result<Vec<(LeaseId, LeaseRow)>, Failure> {
-    prepare::leases(&om.applied_view()?).map_err(|error| om.fault(&error))
+    lease::all(&om.applied_view()?).map_err(|error| om.fault(&error))
 }
 
 async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
@@ -82,14 +81,14 @@ async fn sync(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
     let mut done = 0;
     if !returned.is_empty() {
         done += returned.len() as u64;
-        om.propose_freeing(DropLeases { leases: returned }).await.map_err(failure_of)?;
+        om.propose(DropLeases { leases: returned }).await.map_err(failure_of)?;
     }
     let mut end = synced.end;
     end.truncate(LEASES_AT_ONCE_MAX);
     if !end.is_empty() {
         done += end.len() as u64;
         tracing::info!(leases = ?end, "leases end: their containers have left OPEN");
-        om.propose_freeing(EndLeases { leases: end }).await.map_err(failure_of)?;
+        om.propose(EndLeases { leases: end }).await.map_err(failure_of)?;
     }
     if !synced.unknown_to_om.is_empty() {
         // SCM granted these leases, but its answer was lost before they were logged. Return them.
@@ -168,8 +167,8 @@ pub(crate) async fn lease_around(
 ) -> Result<Option<LeaseId>, Failure> {
     let _leasing = memory.leasing.lock().await;
     let choose = |leases: &[(LeaseId, LeaseRow)]| {
-        let wanted = prepare::Wanted { replication, avoid, avoid_datanodes };
-        prepare::choose_lease(leases, &wanted, wire::random::u64())
+        let filter = lease::LeaseFilter { replication, avoid, avoid_datanodes };
+        lease::choose(leases, &filter, wire::random::u64())
     };
     // Another gateway may have met the same failure a moment ago and got a lease.
     if let Some(lease) = choose(&leases(om)?) {

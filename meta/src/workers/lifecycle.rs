@@ -38,8 +38,7 @@ use wire::lifecycle::{Day, Lifecycle};
 use wire::names::S3_VOLUME;
 use wire::om::{
     AbortUpload, Authority, BucketInfo, DELETE_KEYS_PER_COMMAND, DELETE_VERSIONS_PER_COMMAND,
-    DeleteKeys, DeletedVersion, KeysDeleted, LIFECYCLE, OmReply, OmRequest, OpenSession, Rejection,
-    WriteContext,
+    DeleteKeys, DeletedVersion, KeysDeleted, LIFECYCLE, Rejection, WriteContext,
 };
 use wire::operator::{
     LifecycleCounts, LifecycleExample, LifecyclePreview, LifecycleStatus, PreviewLifecycle,
@@ -51,14 +50,14 @@ use super::reclaim::propose;
 use crate::config::OmConfig;
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
-use crate::server::{Om, unexpected};
-use crate::state::command::{MoveVersions, NoteLifecycle, VersionMove};
+use crate::server::Om;
+use crate::state::command::{MoveVersions, NoteLifecycle, OpenSession, VersionMove};
 use crate::state::lifecycle::{Found, Page, Search, Thing, key_at};
 use crate::state::schema::{
     BUCKET, LifecycleRow, META, META_LIFECYCLE, META_LIFECYCLE_PAUSED, SearchPlace,
     bucket_of_row_key, bucket_row_key,
 };
-use crate::state::{Reply, RowsExt, Stop, bucket, bucket_config, end_of, usage};
+use crate::state::{RowsExt, Stop, bucket, bucket_config, end_of, usage};
 
 /// Maximum number of rows in a page. Reading them takes some ten milliseconds.
 const ROWS_MAX: usize = 20_000;
@@ -407,9 +406,7 @@ async fn take_step<'f>(
     let bucket = info.reference(Authority::default());
     let moves: Vec<VersionMove> = step.iter().filter_map(Found::to_move).collect();
     if !moves.is_empty() {
-        let Reply::Moved(moved) = om.propose(MoveVersions { bucket, moves }).await? else {
-            return Err(unexpected());
-        };
+        let moved = om.propose(MoveVersions { bucket, moves }).await?;
         return Ok(step
             .iter()
             .zip(moved)
@@ -420,7 +417,7 @@ async fn take_step<'f>(
     let context = next_context(om, memory).await?;
     if let [Found { key, thing: Thing::Upload(upload), .. }] = step {
         let abort = AbortUpload { context, bucket, key: key.clone(), upload: *upload };
-        ask(om, memory, abort).await?;
+        check_session(memory, om.propose(abort).await)?;
         return Ok(step.iter().collect());
     }
     let version = |found: &Found| match found.thing {
@@ -435,9 +432,7 @@ async fn take_step<'f>(
         versions.clear();
     }
     let deletion = DeleteKeys { context, bucket, keys, versions };
-    let OmReply::DeleteKeys(KeysDeleted { outcomes, .. }) = ask(om, memory, deletion).await? else {
-        return Err(unexpected());
-    };
+    let KeysDeleted { outcomes, .. } = check_session(memory, om.answer(memory, deletion).await)?;
     // A version that has changed or is locked is judged again by the next look.
     Ok(step
         .iter()
@@ -447,12 +442,8 @@ async fn take_step<'f>(
         .collect())
 }
 
-async fn ask(
-    om: &Om,
-    memory: &LeaderMemory,
-    request: impl Into<OmRequest>,
-) -> Result<OmReply, CallError> {
-    let answer = om.answer(memory, request.into()).await;
+/// Passes an answer on, and forgets the worker's session if it has ended.
+fn check_session<T>(memory: &LeaderMemory, answer: Result<T, CallError>) -> Result<T, CallError> {
     if matches!(answer, Err(CallError::Rejected(Rejection::SessionEnded))) {
         memory.lifecycle.lock().session = None;
         return Err(Failure::new(Status::Retry, "the lifecycle worker opens a new session").into());
@@ -465,13 +456,7 @@ async fn next_context(om: &Om, memory: &LeaderMemory) -> Result<WriteContext, Ca
     let known = memory.lifecycle.lock().session;
     let (session, sequence) = match known {
         Some(known) => known,
-        None => match om
-            .answer(memory, OpenSession { nonce: wire::random::array(), gateway: None }.into())
-            .await?
-        {
-            OmReply::OpenSession(session) => (session, 1),
-            _ => return Err(unexpected()),
-        },
+        None => (om.propose(OpenSession { nonce: wire::random::array(), gateway: None }).await?, 1),
     };
     memory.touch(session);
     memory.lifecycle.lock().session = Some((session, sequence + 1));

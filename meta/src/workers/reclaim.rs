@@ -21,7 +21,7 @@ use crate::error::failure_of;
 use crate::leases::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::{
-    BeginHandover, Command, EndSession, ExpireLoans, ExpireUploads, FinishHandover, WorkOff,
+    Apply, BeginHandover, EndSession, ExpireLoans, ExpireUploads, FinishHandover, WorkOff,
 };
 use crate::state::deletion::HANDOVER_BLOCKS_MAX;
 use crate::state::loan::{LOANS_ENDED_MAX, first_of};
@@ -31,17 +31,14 @@ use crate::state::schema::{
     pair,
 };
 use crate::state::time::Cutoff;
-use crate::state::{Reply, RowsExt, deletion, session, work};
+use crate::state::{RowsExt, deletion, session, work};
 
 /// Number of rows that are read at once in the search for old ones.
 const ROWS_SEEN_MAX: usize = 1000;
 
 /// Proposes a command for a worker. Returns None if the command fails on a damaged row.
-pub(super) async fn propose(
-    om: &Om,
-    command: impl Into<Command>,
-) -> Result<Option<Reply>, Failure> {
-    match om.propose_freeing(command).await {
+pub(super) async fn propose<C: Apply>(om: &Om, command: C) -> Result<Option<C::Output>, Failure> {
+    match om.propose(command).await {
         Ok(reply) => Ok(Some(reply)),
         Err(CallError::Rejected(Rejection::DamagedRow)) => Ok(None),
         Err(error) => Err(failure_of(error)),
@@ -53,13 +50,6 @@ fn give_up(om: &Om, memory: &LeaderMemory, table: Table, row_key: &[u8]) {
     if memory.give_up(table.name(), row_key) {
         om.metrics().damaged_rows.set(memory.given_up() as f64);
         tracing::error!(table = table.name(), row_key = ?row_key, "a worker passes over a damaged row");
-    }
-}
-
-pub(super) fn worked(reply: &Reply) -> u64 {
-    match reply {
-        Reply::Worked(count) => u64::from(*count),
-        _ => 0,
     }
 }
 
@@ -135,15 +125,15 @@ async fn end_loans(
     loans: &[(ContainerId, LocalId)],
     taken_before_ms: u64,
 ) -> Result<u64, Failure> {
-    if let Some(reply) = propose(om, ExpireLoans { loans: loans.to_vec(), taken_before_ms }).await?
+    if let Some(count) = propose(om, ExpireLoans { loans: loans.to_vec(), taken_before_ms }).await?
     {
-        return Ok(worked(&reply));
+        return Ok(u64::from(count));
     }
     // One of them needs a damaged row. Find it, and end the others.
     let mut done = 0;
     for loan in loans {
         match propose(om, ExpireLoans { loans: vec![*loan], taken_before_ms }).await? {
-            Some(reply) => done += worked(&reply),
+            Some(count) => done += u64::from(count),
             None => give_up(om, memory, LOAN, &pair(loan.0.0, loan.1.0)),
         }
     }
@@ -165,7 +155,7 @@ pub(super) async fn work_off(om: &Om, memory: &LeaderMemory) -> Result<u64, Fail
             Err(error) => return Err(om.fault(&error)),
         };
         match propose(om, WorkOff { row_key: row_key.clone().into() }).await? {
-            Some(reply) => done += worked(&reply),
+            Some(count) => done += u64::from(count),
             None => give_up(om, memory, WORK, &row_key),
         }
     }
@@ -188,8 +178,7 @@ pub(super) async fn hand_over(om: &Om, memory: &LeaderMemory) -> Result<u64, Fai
             count_max: HANDOVER_BLOCKS_MAX,
             skip,
         };
-        let reply = om.propose_freeing(begin).await.map_err(failure_of)?;
-        let Reply::Handover(Some(handover)) = reply else { break };
+        let Some(handover) = om.propose(begin).await.map_err(failure_of)? else { break };
         done += hand_over_batch(om, memory, &handover).await?;
     }
     let backlog = deletion::backlog(&om.applied_view()?, BACKLOG_COUNTED_MAX);
@@ -218,7 +207,7 @@ async fn hand_over_batch(
         skip: batch.damaged_rows.into_iter().map(ByteBuf::from).collect(),
         skip_blocks: batch.damaged_blocks,
     };
-    let count = worked(&om.propose_freeing(finish).await.map_err(failure_of)?);
+    let count = u64::from(om.propose(finish).await.map_err(failure_of)?);
     om.metrics().blocks_handed_over.increment(count);
     Ok(count)
 }
@@ -265,17 +254,17 @@ async fn forget_uploads(
     rows: Vec<ByteBuf>,
     completed_before_ms: u64,
 ) -> Result<u64, Failure> {
-    if let Some(reply) =
+    if let Some(count) =
         propose(om, ExpireUploads { rows: rows.clone(), completed_before_ms }).await?
     {
-        return Ok(worked(&reply));
+        return Ok(u64::from(count));
     }
     let mut done = 0;
     for row_key in rows {
         match propose(om, ExpireUploads { rows: vec![row_key.clone()], completed_before_ms })
             .await?
         {
-            Some(reply) => done += worked(&reply),
+            Some(count) => done += u64::from(count),
             None => give_up(om, memory, UPLOAD_DONE, &row_key),
         }
     }

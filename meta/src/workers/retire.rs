@@ -15,7 +15,7 @@ use wire::status::Failure;
 use crate::leases::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::RetireContainer;
-use crate::state::{Reply, lease};
+use crate::state::lease;
 
 /// Maximum number of candidates per call.
 const CANDIDATES_MAX: u32 = 100;
@@ -59,7 +59,7 @@ async fn retire_one(
         return Ok(false);
     }
     let retired = super::reclaim::propose(om, RetireContainer { container }).await?;
-    if !matches!(retired, Some(Reply::Worked(1))) {
+    if retired != Some(true) {
         return Ok(false);
     }
     memory.call(scm::RetireContainer { container }).await?;

@@ -10,7 +10,7 @@ use consensus::{Rows, StoreError};
 use wire::ids::{BucketId, WriteId};
 use wire::status::Failure;
 
-use super::reclaim::{propose, worked};
+use super::reclaim::propose;
 use crate::leases::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::CountUploads;
@@ -29,15 +29,13 @@ pub(super) async fn count(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure
             uncounted(&om.applied_view()?, &mut next).map_err(|error| om.fault(&error))?;
         if uploads.is_empty() {
             tokio::task::yield_now().await;
-        } else if let Some(reply) = propose(om, CountUploads { uploads: uploads.clone() }).await? {
-            done += worked(&reply);
+        } else if let Some(count) = propose(om, CountUploads { uploads: uploads.clone() }).await? {
+            done += u64::from(count);
         } else {
             // One of them needs a damaged row. Count the others.
             for upload in uploads {
-                done += propose(om, CountUploads { uploads: vec![upload] })
-                    .await?
-                    .as_ref()
-                    .map_or(0, worked);
+                done +=
+                    propose(om, CountUploads { uploads: vec![upload] }).await?.map_or(0, u64::from);
             }
         }
     }

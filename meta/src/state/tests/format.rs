@@ -486,3 +486,12 @@ fn every_command_kind_has_a_sample() {
     let kinds: std::collections::BTreeSet<u8> = commands().iter().map(Command::kind).collect();
     assert_eq!(kinds.into_iter().collect::<Vec<u8>>(), Command::KINDS);
 }
+
+/// A command that forgot `Apply::context` would take effect again when it is repeated.
+#[test]
+fn every_command_with_a_context_runs_in_its_session() {
+    for command in commands() {
+        let text = format!("{command:?}");
+        assert_eq!(command.context().is_some(), text.contains("WriteContext"), "{text}");
+    }
+}

@@ -1,5 +1,4 @@
-//! What the leader does with a write before it is logged: it refuses invalid requests and chooses
-//! the lease for a loan.
+//! Refuses invalid requests before they reach their handlers.
 //!
 //! The checks here (lengths, counts) do not depend on the state. They keep oversized commands out
 //! of the log. Apply makes all checks that depend on the state, because the state may change before
@@ -7,20 +6,12 @@
 //!
 //! Not here: rejections that depend on rows (see `state`).
 
-use std::collections::BTreeSet;
-
-use consensus::{ReadView, StoreError};
-use wire::block::Replication;
-use wire::ids::{ContainerId, DatanodeId, LeaseId};
 use wire::limits::{
     BUCKET_DOCUMENT_BYTES_MAX, COMMIT_BLOCKS_MAX, LIST_ENTRIES_MAX, LOAN_IDS_MAX, PARTS_MAX,
 };
 use wire::om::{
     DELETE_KEYS_PER_COMMAND, EncryptionKeyChange, LAYOUT_PAGE_ENTRIES_MAX, OmRequest, Rejection,
 };
-
-use crate::state::RowsExt;
-use crate::state::schema::{LEASE, LeaseRow};
 
 /// Maximum length of user ids, access keys, secrets and locations, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
@@ -29,11 +20,9 @@ const ENCRYPTION_KEY_NAME_BYTES_MAX: usize = 64;
 /// Maximum number of containers or datanodes in one request. A gateway remembers only a few that
 /// failed.
 const AVOID_MAX: usize = 256;
-/// Maximum number of leases that are read. OM holds only a few.
-const LEASES_SEEN_MAX: usize = 4096;
 
 /// Refuses requests that no state would accept, and limits page sizes.
-pub(crate) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
+pub(super) fn validate(request: &mut OmRequest) -> Result<(), Rejection> {
     match request {
         OmRequest::ListKeys(list) => list.max = list.max.min(LIST_ENTRIES_MAX),
         OmRequest::ListBuckets(list) => list.max = list.max.min(10 * LIST_ENTRIES_MAX),
@@ -120,52 +109,4 @@ fn at_most(count: usize, max: usize, what: &str) -> Result<(), Rejection> {
     } else {
         Ok(())
     }
-}
-
-/// What a lease must offer.
-pub(crate) struct Wanted<'a> {
-    pub(crate) replication: Replication,
-    /// Containers to avoid.
-    pub(crate) avoid: &'a BTreeSet<ContainerId>,
-    /// Datanodes to avoid.
-    pub(crate) avoid_datanodes: &'a BTreeSet<DatanodeId>,
-}
-
-/// Chooses a lease to lend from. `choice` is a random number, which spreads gateways over the open
-/// containers.
-pub(crate) fn choose_lease(
-    leases: &[(LeaseId, LeaseRow)],
-    wanted: &Wanted<'_>,
-    choice: u64,
-) -> Option<LeaseId> {
-    let mut good: Vec<(usize, LeaseId)> = leases
-        .iter()
-        .filter(|(_, row)| {
-            row.left() > 0
-                && row.pipeline.replication == wanted.replication
-                && !wanted.avoid.contains(&row.container)
-                && row
-                    .pipeline
-                    .members
-                    .iter()
-                    .all(|member| !wanted.avoid_datanodes.contains(&member.id))
-        })
-        .map(|(id, row)| (row.pipeline.members.len(), *id))
-        .collect();
-    // Prefer the pipelines with the most members. A container that starts with fewer replicas
-    // survives fewer failures.
-    let most = good.iter().map(|(members, _)| *members).max()?;
-    good.retain(|(members, _)| *members == most);
-    Some(good[(choice % good.len() as u64) as usize].1)
-}
-
-/// Returns all leases in the state.
-pub(crate) fn leases(view: &ReadView) -> Result<Vec<(LeaseId, LeaseRow)>, StoreError> {
-    let rows = view.rows::<LeaseRow>(LEASE, &[], None, LEASES_SEEN_MAX)?;
-    Ok(rows
-        .into_iter()
-        .map(|(row_key, row)| {
-            (LeaseId(row_key.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))), row)
-        })
-        .collect())
 }

@@ -1,0 +1,28 @@
+//! Calls about OM's Raft group.
+
+use client::service::CallError;
+use wire::group::{GroupInfo, MembershipChange};
+use wire::operator::{GetGroup, TransferLeadership};
+use wire::status::Failure;
+
+use super::Handle;
+use crate::leases::LeaderMemory;
+use crate::server::Om;
+
+impl Handle for GetGroup {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<GroupInfo, CallError> {
+        Ok(om.group().info())
+    }
+}
+
+impl Handle for MembershipChange {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
+        Ok(om.group().change_membership(self).await.map_err(Failure::from)?)
+    }
+}
+
+impl Handle for TransferLeadership {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<(), CallError> {
+        Ok(om.group().hand_over(self.raft_id).await.map_err(Failure::from)?)
+    }
+}

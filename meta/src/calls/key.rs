@@ -1,0 +1,172 @@
+//! Calls that write, delete and find keys, and that let a gateway read their blocks.
+
+use client::service::CallError;
+use consensus::{Priority, ReadView};
+use wire::block::{BlockEntry, BlockToken, ContainerLocation};
+use wire::clock;
+use wire::names::BucketName;
+use wire::om::{
+    ChangeSettings, CommitKey, DeleteKeys, GetLayout, GetUpload, KeyCommitted, KeyFound,
+    KeysDeleted, LAYOUT_PAGE_ENTRIES_MAX, LayoutPage, LookupKey, RefreshLocations, Rejection,
+    RenewTokens, SettingsChanged, UploadInfo,
+};
+use wire::segments::Segments;
+use wire::status::{Failure, Status};
+
+use super::{Handle, check_bucket};
+use crate::leases::LeaderMemory;
+use crate::server::Om;
+use crate::state::{Stop, block, bucket, layout, lock, multipart, version};
+
+impl Handle for CommitKey {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<KeyCommitted, CallError> {
+        if wire::planted::condition_checked_early() {
+            let read = |view: &ReadView| {
+                Ok(version::current(view, check_bucket(view, &self.bucket)?.id, &self.key)?)
+            };
+            let old = om.read(read).await?;
+            self.condition.decide(old.map(|old| old.head.etag))?;
+        }
+
+        om.propose(self).await
+    }
+}
+
+impl Handle for DeleteKeys {
+    async fn handle(mut self, om: &Om, _: &LeaderMemory) -> Result<KeysDeleted, CallError> {
+        if !self.versions.is_empty() {
+            let judged_ms = Some(om.lock_clock().now_ms());
+            self.versions.iter_mut().flatten().for_each(|version| version.judged_ms = judged_ms);
+        }
+
+        if wire::planted::lock_checked_early() {
+            let view = om.view().await?;
+            let bucket = check_bucket(&view, &self.bucket).map_err(|stop| om.stop_error(stop))?;
+            for ((key, _), version) in self.keys.iter().zip(&self.versions) {
+                let Some(version) = version else { continue };
+                if let Ok((_, row)) =
+                    version::object(view.as_ref(), &bucket, key, Some(version.name))
+                {
+                    let settings = &row.rest.state.settings;
+                    lock::decide_removal(settings, clock::now_ms(), version.bypasses_governance)?;
+                }
+            }
+        }
+
+        // In a versioned bucket a deletion frees nothing, unless it names versions.
+        let is_freeing = !self.versions.is_empty() || !is_versioned(om, &self.bucket.name)?;
+        let priority = if is_freeing { Priority::Freeing } else { Priority::Ordinary };
+        om.propose_with(self, priority).await
+    }
+}
+
+/// Whether a bucket was ever versioned, as far as this replica knows.
+fn is_versioned(om: &Om, bucket: &BucketName) -> Result<bool, CallError> {
+    match bucket::resolve(&om.applied_view()?, bucket::s3_volume(), bucket.clone()) {
+        Ok((bucket, _)) => Ok(bucket.versioning.is_some()),
+        Err(Stop::Reject(_)) => Ok(false),
+        Err(stop) => Err(om.stop_error(stop)),
+    }
+}
+
+impl Handle for ChangeSettings {
+    async fn handle(mut self, om: &Om, _: &LeaderMemory) -> Result<SettingsChanged, CallError> {
+        self.judged_ms = Some(om.lock_clock().now_ms());
+        om.propose(self).await
+    }
+}
+
+impl Handle for GetUpload {
+    async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<UploadInfo, CallError> {
+        om.read(|view| {
+            let bucket = check_bucket(view, &self.bucket)?;
+            Ok(multipart::get(view, bucket.id, &self.key, self.upload)?.info(self.upload))
+        })
+        .await
+    }
+}
+
+impl Handle for LookupKey {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<KeyFound, CallError> {
+        let view = om.view().await?;
+        let bucket = check_bucket(&view, &self.bucket).map_err(|stop| om.stop_error(stop))?;
+        let found = version::object(view.as_ref(), &bucket, &self.key, self.version);
+        let (_, row) = found.map_err(|stop| om.stop_error(stop))?;
+        let (info, data) = row.into_info();
+
+        let page = match self.layout_from {
+            None => None,
+            Some(from) => {
+                let from = match info.attributes.encryption {
+                    Some(_) => Segments::new(info.head.size, &info.parts, from).stored_start(),
+                    None => from,
+                };
+                layout::page(view.as_ref(), info.write_id, &data, from, LAYOUT_PAGE_ENTRIES_MAX)
+                    .map_err(|error| om.store_error(&error))?
+            }
+        };
+        let read_index = view.applied_index().map_err(|error| om.store_error(&error))?;
+        drop(view);
+
+        let layout = match page {
+            None => None,
+            Some((start, entries)) => Some(layout_page(memory, start, entries).await?),
+        };
+        Ok(KeyFound { info, layout, read_index })
+    }
+}
+
+impl Handle for GetLayout {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<LayoutPage, CallError> {
+        // Permission was checked when the read began. Later changes, for example of the bucket's
+        // tags, must not interrupt it.
+        let page = om.read(|view| {
+            Ok(layout::layout_page(view, self.write_id, self.from, LAYOUT_PAGE_ENTRIES_MAX)?)
+        });
+        let (start, entries) = page.await?.ok_or(Rejection::NoSuchKey)?;
+        layout_page(memory, start, entries).await
+    }
+}
+
+async fn layout_page(
+    memory: &LeaderMemory,
+    start: u64,
+    entries: Vec<BlockEntry>,
+) -> Result<LayoutPage, CallError> {
+    memory.wait_token_keys().await?;
+    let tokens =
+        memory.read_tokens(entries.iter().map(|entry| (entry.block, entry.block_length)))?;
+    let locations = memory.locate(&entries).await?;
+    Ok(LayoutPage { start, entries, tokens, locations })
+}
+
+impl Handle for RenewTokens {
+    async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<Vec<BlockToken>, CallError> {
+        let view = om.view().await?;
+        for (id, length) in &self.blocks {
+            // A freed block gets no new token, because the datanodes may delete it soon after the
+            // old token has expired.
+            if !block::lives(view.as_ref(), *id, *length).map_err(|error| om.store_error(&error))? {
+                return Err(
+                    Failure::new(Status::NotFound, format!("block {id} lives no more")).into()
+                );
+            }
+        }
+        drop(view);
+
+        memory.wait_token_keys().await?;
+        Ok(memory.read_tokens(self.blocks.iter().copied())?)
+    }
+}
+
+impl Handle for RefreshLocations {
+    async fn handle(
+        self,
+        om: &Om,
+        memory: &LeaderMemory,
+    ) -> Result<Vec<ContainerLocation>, CallError> {
+        // Get a view first, so that a deposed leader does not answer from outdated memory.
+        drop(om.view().await?);
+        Ok(memory.ask_locations(&self.containers).await?)
+    }
+}

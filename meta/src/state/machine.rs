@@ -1,0 +1,93 @@
+//! The state machine that consensus drives. It decodes each log entry, advances the clock and runs
+//! the command.
+
+use consensus::{Entry, ReadView, StateMachine, StoreError, Table, WriteBatch};
+use wire::clock::UnixMs;
+use wire::limits::COMMAND_ROWS_MAX;
+
+use crate::state::command::Command;
+use crate::state::schema::{ClockRow, META, META_CLOCK, TABLES, encode};
+use crate::state::usage::UsageDeltas;
+use crate::state::{Current, Reply, RowsExt, Txn, restored, session, usage};
+
+/// OM's state machine. Its fields are copies of rows, and changes that `finish_batch` writes to
+/// rows.
+#[derive(Default)]
+pub(crate) struct OmState {
+    clock: ClockRow,
+    clock_is_dirty: bool,
+    current: Current,
+    usage: UsageDeltas,
+}
+
+impl StateMachine for OmState {
+    type Reply = Reply;
+    const TABLES: &'static [Table] = TABLES;
+
+    fn apply(&mut self, batch: &mut WriteBatch<'_>, entry: Entry<'_>) -> Result<Reply, StoreError> {
+        let (stamp, command) = Command::decode(entry.command).unwrap_or_else(|| {
+            panic!(
+                "command {} of the log was written by a newer version of this program",
+                entry.index
+            )
+        });
+
+        let before = self.clock;
+        let now_ms = self.clock.advance(stamp);
+        if let Command::ConfirmTime(_) = command {
+            self.clock.confirm(stamp.wall_ms);
+        }
+        self.clock_is_dirty |= self.clock != before;
+
+        let mut txn = Txn {
+            batch,
+            index: entry.index,
+            now_ms,
+            retention_ms: now_ms.max(stamp.floors.unwrap_or_default().retention_ms),
+            order_ms: self.clock.times().order_ms,
+            is_legacy: stamp.floors.is_none(),
+            current: self.current,
+            pending: &self.usage,
+            usage: UsageDeltas::default(),
+            ordinal: 0,
+            rows_written: 0,
+        };
+        let reply = match command.context() {
+            Some(context) => session::run_once(&mut txn, context, command)?,
+            None => command.run(&mut txn)?,
+        };
+        debug_assert!(
+            txn.rows_written() <= COMMAND_ROWS_MAX,
+            "{} rows by one command",
+            txn.rows_written()
+        );
+
+        let Txn { current, usage, .. } = txn;
+        self.current = current;
+        self.usage.merge(usage);
+        Ok(reply)
+    }
+
+    fn finish_batch(&mut self, batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
+        if self.clock_is_dirty {
+            usage::unless_damaged(batch.put(META, META_CLOCK, &encode(&self.clock)))?;
+            self.clock_is_dirty = false;
+        }
+        self.usage.write(batch)
+    }
+
+    fn restored(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<(), StoreError> {
+        restored::raise_counts(batch, now_ms)
+    }
+
+    fn recovered(&mut self, view: &ReadView) -> Result<(), StoreError> {
+        *self = Self {
+            clock: view.row(META, META_CLOCK)?.unwrap_or_default(),
+            clock_is_dirty: false,
+            current: view.current()?,
+            // Changes that were not written were undone together with their commands.
+            usage: UsageDeltas::default(),
+        };
+        Ok(())
+    }
+}

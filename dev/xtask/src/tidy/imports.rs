@@ -19,7 +19,7 @@ use crate::workspace::Workspace;
 
 /// Crates whose folders still import one another, with the number of modules that take part. A
 /// number may only shrink; a crate that is not listed has no such circle.
-const TANGLED: &[(&str, usize)] = &[("consensus", 14), ("meta", 5), ("sim", 6), ("wire", 3)];
+const TANGLED: &[(&str, usize)] = &[("consensus", 14), ("meta", 4), ("sim", 6), ("wire", 3)];
 /// The number of files in the largest circle of the workspace. It may only shrink.
 const LARGEST_CIRCLE: usize = 9;
 

@@ -1,17 +1,17 @@
 //! Serves S3 over HTTP. It stores no data itself.
 //!
 //! ```text
-//!   server     accept loop, limits, timers (hyper, HTTP/1.1)
-//!     -> dispatch   one request: target -> signature -> route -> unsupported headers -> handler -> answer
-//!          routes      the table of all operations: what each asks the authorizer, and its handler
-//!       -> localhost  whether the host `NAME.localhost` names a bucket
-//!       -> website    one request of a website's visitor
-//!       -> bucket_log the access logs that users have written into buckets
-//!            -> bucket/   operations on buckets; bucket/config/ one file for each kind of configuration
-//!            -> object/   operations on objects and uploads
-//!                 -> body/       request bodies: removes the framing, computes digests, stores blocks
-//!                 -> access/     who sends a request and what they may do; state that all requests share
-//!                 -> protocol/   S3's formats: XML, headers, queries, ranges, errors
+//! server/        the accept loop, limits of connections, timeouts (hyper, HTTP/1.1)
+//! service/       the axum service: tower layers, extractors, the routers of S3 and of websites
+//! routes         the table of all operations: what each asks the authorizer, and its handler
+//! log_delivery   stores the access logs of buckets as objects
+//! bucket/        operations on buckets; config/ has a file for each kind of configuration
+//! object/, sts   operations on objects and uploads; GetCallerIdentity
+//! body/          request bodies: removes the framing, computes digests, stores blocks
+//! access/        who sends a request and what they may do; the state that all requests share
+//! logs/          the logs of requests, for operators and for the owners of buckets
+//! limits/        each user's share of memory and connections; the threads for MD5
+//! protocol/      S3's formats: XML, headers, queries, ranges, errors
 //! ```
 //!
 //! A folder imports only from the folders below it. `cargo xtask tidy` rejects import cycles.
@@ -31,10 +31,8 @@ mod access;
 mod body;
 mod bucket;
 pub mod config;
-mod dispatch;
 mod key_service;
 mod limits;
-mod localhost;
 mod log_delivery;
 mod logs;
 pub mod metrics;
@@ -43,10 +41,10 @@ mod protocol;
 mod proxies;
 mod routes;
 mod server;
+mod service;
 mod sts;
 #[cfg(test)]
 mod tests;
-mod website;
 
 pub use access::gateway::Gateway;
 pub use config::GatewayConfig;

@@ -39,6 +39,7 @@ use crate::protocol::arguments::Argument;
 use crate::protocol::error::S3Error;
 use crate::protocol::query::Query;
 use crate::protocol::response::Outcome;
+use crate::protocol::target::Target;
 use crate::sts;
 
 /// The kind of resource that a request names.
@@ -50,6 +51,16 @@ pub(crate) enum Scope {
     Bucket,
     /// A key in a bucket.
     Object,
+}
+
+impl Scope {
+    pub(crate) fn of(target: &Target) -> Self {
+        match (&target.bucket, &target.key) {
+            (None, _) => Self::Service,
+            (Some(_), None) => Self::Bucket,
+            (Some(_), Some(_)) => Self::Object,
+        }
+    }
 }
 
 /// A condition that chooses between operations with the same method and sub-resource.
@@ -178,17 +189,23 @@ macro_rules! is_marked {
     };
 }
 
-/// Declares rows of the form
-/// `METHOD scope "sub-resource" when .. => Operation [questions] {arguments} handler(constants),
-/// mark;`. If several rows differ only in their condition, the first one that holds is used. So the
+/// Declares the rows, grouped by resource:
+///
+/// ```text
+/// Scope "sub-resource" {
+///     METHOD when .. => Operation [permissions] {arguments} handler(constants), mark;
+/// }
+/// ```
+///
+/// If several rows differ only in their condition, the first one that holds is used. So the
 /// unconditional row comes last.
 macro_rules! routes {
-    ($(
-        $method:ident $scope:ident $subresource:literal $(when $when:ident $($word:literal)+)?
+    ($($scope:ident $subresource:literal {$(
+        $method:ident $(when $when:ident $($word:literal)+)?
         => $name:ident [$($ask:tt)*] $({$($listed:ident)+})?
         $($handler:ident)::+ $(($($argument:expr),+))? $(, $mark:ident)?;
-    )*) => {
-        &[$(Route {
+    )*})*) => {
+        &[$($(Route {
             method: stringify!($method),
             scope: Scope::$scope,
             subresource: $subresource,
@@ -203,179 +220,308 @@ macro_rules! routes {
             handler: |context, body| Box::pin($($handler)::+(context, body $($(, $argument)+)?)),
             #[cfg(test)]
             handler_name: stringify!($($handler)::+),
-        }),*]
+        },)*)*]
     };
 }
 
 /// All operations of S3 that botocore 1.44 defines, and a few more that AWS documents.
 const ROUTES: &[Route] = routes! {
-    GET    Service "" when Parameter "max-directory-buckets" => ListDirectoryBuckets [] not_built;
-    GET    Service "" => ListBuckets [ListAllMyBuckets] list_buckets::list_buckets;
-    // Identity services, which AWS runs separately from S3. Some other servers answer them on the
-    // same port.
-    POST   Service "" => IdentityServices [] sts::answer, before_authentication;
-    GET    Service "Action" => IdentityServices [] not_built;
-    POST   Service "Action" => IdentityServices [] not_built;
-
-    GET    Bucket "" when Value "list-type" "2" => ListObjectsV2 [ListBucket] {Listing} list_objects::list_objects_v2;
-    GET    Bucket "" => ListObjects [ListBucket] {Listing} list_objects::list_objects;
-    PUT    Bucket "" => CreateBucket [CreateBucket] {Acl} basics::create_bucket;
-    HEAD   Bucket "" => HeadBucket [ListBucket] basics::head_bucket;
-    DELETE Bucket "" => DeleteBucket [DeleteBucket] basics::delete_bucket;
-    POST   Bucket "" => PostObject [
-        PutObject (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)
-        (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)
-    ] {Class Redirect Lock Tags Acl Encryption} post::post_object, before_authentication;
-    OPTIONS Bucket "" => PreflightRequest [] cors::preflight, before_authentication;
-
-    GET    Object "" => GetObject [GetObject] {Version} get::get_object;
-    HEAD   Object "" => HeadObject [GetObject] {Version} get::head_object;
-    PUT    Object "" when Header "x-amz-copy-source" => CopyObject [
-        (source GetObject) PutObject (GetObject if ComparesEtag)
-        (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)
-        (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)
-    ] {CopySource Directives Condition Class Redirect Lock Acl Encryption} copy::copy_object;
-    PUT    Object "" => PutObject [
-        PutObject (GetObject if ComparesEtag) (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)
-        (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)
-    ] {Condition Class Redirect Lock Tags Acl Encryption} put::put_object;
-    DELETE Object "" => DeleteObject [
-        DeleteObject (GetObject if ComparesEtag) (BypassGovernanceRetention if Bypasses)
-    ] {Version Condition Bypass} delete::delete_object;
-    OPTIONS Object "" => PreflightRequest [] cors::preflight, before_authentication;
-
-    GET    Bucket "abac" => GetBucketAbac [GetBucketTagging] config::default("AbacStatus", "<Status>Disabled</Status>");
-    PUT    Bucket "abac" => PutBucketAbac [PutBucketTagging] not_built;
-    GET    Bucket "accelerate" => GetBucketAccelerateConfiguration [GetAccelerateConfiguration]
-        config::default("AccelerateConfiguration", "");
-    PUT    Bucket "accelerate" => PutBucketAccelerateConfiguration [PutAccelerateConfiguration] not_built;
-    GET    Bucket "acl" => GetBucketAcl [GetBucketAcl] acl::get;
-    PUT    Bucket "acl" => PutBucketAcl [PutBucketAcl] {Acl} acl::put;
-    GET    Bucket "analytics" when Parameter "id" => GetBucketAnalyticsConfiguration [GetAnalyticsConfiguration]
-        config::missing("NoSuchConfiguration", NO_CONFIGURATION);
-    GET    Bucket "analytics" => ListBucketAnalyticsConfigurations [GetAnalyticsConfiguration]
-        config::default("ListBucketAnalyticsConfigurationResult", "<IsTruncated>false</IsTruncated>");
-    PUT    Bucket "analytics" => PutBucketAnalyticsConfiguration [PutAnalyticsConfiguration] not_built;
-    DELETE Bucket "analytics" => DeleteBucketAnalyticsConfiguration [PutAnalyticsConfiguration] not_built;
-    GET    Bucket "cors" => GetBucketCors [GetBucketCORS] config::get(&CORS);
-    PUT    Bucket "cors" => PutBucketCors [PutBucketCORS] config::put(&CORS);
-    DELETE Bucket "cors" => DeleteBucketCors [PutBucketCORS] config::delete(&CORS);
-    POST   Bucket "delete" => DeleteObjects [
-        (each_key DeleteObject) (each_key GetObject if ComparesEtag) (each_key BypassGovernanceRetention if Bypasses)
-    ] {Bypass} delete::delete_objects;
-    GET    Bucket "encryption" => GetBucketEncryption [GetEncryptionConfiguration] config::get(&ENCRYPTION);
-    PUT    Bucket "encryption" => PutBucketEncryption [PutEncryptionConfiguration] config::put(&ENCRYPTION);
-    DELETE Bucket "encryption" => DeleteBucketEncryption [PutEncryptionConfiguration] config::delete(&ENCRYPTION);
-    GET    Bucket "intelligent-tiering" when Parameter "id"
-        => GetBucketIntelligentTieringConfiguration [GetIntelligentTieringConfiguration]
-        config::missing("NoSuchConfiguration", NO_CONFIGURATION);
-    GET    Bucket "intelligent-tiering"
-        => ListBucketIntelligentTieringConfigurations [GetIntelligentTieringConfiguration]
-        config::default("ListBucketIntelligentTieringConfigurationsResult", "<IsTruncated>false</IsTruncated>");
-    PUT    Bucket "intelligent-tiering"
-        => PutBucketIntelligentTieringConfiguration [PutIntelligentTieringConfiguration] not_built;
-    DELETE Bucket "intelligent-tiering"
-        => DeleteBucketIntelligentTieringConfiguration [PutIntelligentTieringConfiguration] not_built;
-    GET    Bucket "inventory" when Parameter "id" => GetBucketInventoryConfiguration [GetInventoryConfiguration]
-        config::missing("NoSuchConfiguration", NO_CONFIGURATION);
-    GET    Bucket "inventory" => ListBucketInventoryConfigurations [GetInventoryConfiguration]
-        config::default("ListInventoryConfigurationsResult", "<IsTruncated>false</IsTruncated>");
-    PUT    Bucket "inventory" => PutBucketInventoryConfiguration [PutInventoryConfiguration] not_built;
-    DELETE Bucket "inventory" => DeleteBucketInventoryConfiguration [PutInventoryConfiguration] not_built;
-    GET    Bucket "lifecycle" => GetBucketLifecycleConfiguration [GetLifecycleConfiguration] lifecycle::get;
-    PUT    Bucket "lifecycle" => PutBucketLifecycleConfiguration [PutLifecycleConfiguration] lifecycle::put;
-    DELETE Bucket "lifecycle" => DeleteBucketLifecycle [PutLifecycleConfiguration] lifecycle::delete;
-    GET    Bucket "location" => GetBucketLocation [GetBucketLocation] basics::get_bucket_location;
-    GET    Bucket "logging" => GetBucketLogging [GetBucketLogging] logging::get;
-    PUT    Bucket "logging" => PutBucketLogging [PutBucketLogging] logging::put;
-    GET    Bucket "metadataConfiguration" => GetBucketMetadataConfiguration [GetInventoryConfiguration]
-        config::missing("MetadataConfigurationNotFound", "The metadata configuration was not found");
-    POST   Bucket "metadataConfiguration" => CreateBucketMetadataConfiguration [PutInventoryConfiguration] not_built;
-    DELETE Bucket "metadataConfiguration" => DeleteBucketMetadataConfiguration [PutInventoryConfiguration] not_built;
-    GET    Bucket "metadataTable" => GetBucketMetadataTableConfiguration [GetInventoryConfiguration]
-        config::missing("MetadataTableConfigurationNotFound", "The metadata table configuration was not found");
-    POST   Bucket "metadataTable" => CreateBucketMetadataTableConfiguration [PutInventoryConfiguration] not_built;
-    DELETE Bucket "metadataTable" => DeleteBucketMetadataTableConfiguration [PutInventoryConfiguration] not_built;
-    PUT    Bucket "metadataAnnotationTable"
-        => UpdateBucketMetadataAnnotationTableConfiguration [PutInventoryConfiguration] not_built;
-    PUT    Bucket "metadataInventoryTable"
-        => UpdateBucketMetadataInventoryTableConfiguration [PutInventoryConfiguration] not_built;
-    PUT    Bucket "metadataJournalTable"
-        => UpdateBucketMetadataJournalTableConfiguration [PutInventoryConfiguration] not_built;
-    GET    Bucket "metrics" when Parameter "id" => GetBucketMetricsConfiguration [GetMetricsConfiguration]
-        config::missing("NoSuchConfiguration", NO_CONFIGURATION);
-    GET    Bucket "metrics" => ListBucketMetricsConfigurations [GetMetricsConfiguration]
-        config::default("ListMetricsConfigurationsResult", "<IsTruncated>false</IsTruncated>");
-    PUT    Bucket "metrics" => PutBucketMetricsConfiguration [PutMetricsConfiguration] not_built;
-    DELETE Bucket "metrics" => DeleteBucketMetricsConfiguration [PutMetricsConfiguration] not_built;
-    GET    Bucket "notification" => GetBucketNotificationConfiguration [GetBucketNotification]
-        config::default("NotificationConfiguration", "");
-    PUT    Bucket "notification" => PutBucketNotificationConfiguration [PutBucketNotification] not_built;
-    GET    Bucket "object-lock" => GetObjectLockConfiguration [GetBucketObjectLockConfiguration] object_lock::get;
-    PUT    Bucket "object-lock" => PutObjectLockConfiguration [PutBucketObjectLockConfiguration] object_lock::put;
-    GET    Bucket "ownershipControls" => GetBucketOwnershipControls [GetBucketOwnershipControls] ownership_controls::get;
-    PUT    Bucket "ownershipControls" => PutBucketOwnershipControls [PutBucketOwnershipControls] ownership_controls::put;
-    DELETE Bucket "ownershipControls" => DeleteBucketOwnershipControls [PutBucketOwnershipControls]
-        ownership_controls::delete;
-    GET    Bucket "policy" => GetBucketPolicy [GetBucketPolicy] policy::get;
-    PUT    Bucket "policy" => PutBucketPolicy [PutBucketPolicy] policy::put;
-    DELETE Bucket "policy" => DeleteBucketPolicy [DeleteBucketPolicy] policy::delete;
-    GET    Bucket "policyStatus" => GetBucketPolicyStatus [GetBucketPolicyStatus] policy::get_status;
-    GET    Bucket "publicAccessBlock" => GetPublicAccessBlock [GetBucketPublicAccessBlock] public_access_block::get;
-    PUT    Bucket "publicAccessBlock" => PutPublicAccessBlock [PutBucketPublicAccessBlock] public_access_block::put;
-    DELETE Bucket "publicAccessBlock" => DeletePublicAccessBlock [PutBucketPublicAccessBlock] public_access_block::delete;
-    GET    Bucket "replication" => GetBucketReplication [GetReplicationConfiguration]
-        config::missing("ReplicationConfigurationNotFoundError", "The replication configuration was not found");
-    PUT    Bucket "replication" => PutBucketReplication [PutReplicationConfiguration] not_built;
-    DELETE Bucket "replication" => DeleteBucketReplication [PutReplicationConfiguration] not_built;
-    GET    Bucket "requestPayment" => GetBucketRequestPayment [GetBucketRequestPayment]
-        config::default("RequestPaymentConfiguration", "<Payer>BucketOwner</Payer>");
-    PUT    Bucket "requestPayment" => PutBucketRequestPayment [PutBucketRequestPayment] not_built;
-    GET    Bucket "session" => CreateSession [] not_built;
-    GET    Bucket "tagging" => GetBucketTagging [GetBucketTagging] config::get(&TAGGING);
-    PUT    Bucket "tagging" => PutBucketTagging [PutBucketTagging] config::put(&TAGGING);
-    DELETE Bucket "tagging" => DeleteBucketTagging [PutBucketTagging] config::delete(&TAGGING);
-    GET    Bucket "uploads" => ListMultipartUploads [ListBucketMultipartUploads] list_uploads::list_multipart_uploads;
-    GET    Bucket "versioning" => GetBucketVersioning [GetBucketVersioning] versioning::get;
-    PUT    Bucket "versioning" => PutBucketVersioning [PutBucketVersioning] versioning::put;
-    GET    Bucket "versions" => ListObjectVersions [ListBucketVersions] {Listing} list_versions::list_object_versions;
-    GET    Bucket "website" => GetBucketWebsite [GetBucketWebsite] config::get(&WEBSITE);
-    PUT    Bucket "website" => PutBucketWebsite [PutBucketWebsite] config::put(&WEBSITE);
-    DELETE Bucket "website" => DeleteBucketWebsite [DeleteBucketWebsite] config::delete(&WEBSITE);
-
-    GET    Object "acl" => GetObjectAcl [GetObjectAcl] {Version} settings::get_acl;
-    PUT    Object "acl" => PutObjectAcl [PutObjectAcl] {Version Acl} settings::put_acl;
-    GET    Object "annotation" when Parameter "annotationName" => GetObjectAnnotation [] not_built;
-    GET    Object "annotation" => ListObjectAnnotations [] not_built;
-    PUT    Object "annotation" => PutObjectAnnotation [] not_built;
-    DELETE Object "annotation" => DeleteObjectAnnotation [] not_built;
-    PUT    Object "append" => AppendObject [] not_built;
-    GET    Object "attributes" => GetObjectAttributes [GetObject GetObjectAttributes] {Version} get::get_object_attributes;
-    PUT    Object "encryption" => UpdateObjectEncryption [] not_built;
-    GET    Object "legal-hold" => GetObjectLegalHold [GetObjectLegalHold] {Version} settings::get_legal_hold;
-    PUT    Object "legal-hold" => PutObjectLegalHold [PutObjectLegalHold] {Version} settings::put_legal_hold;
-    PUT    Object "renameObject" => RenameObject [] not_built;
-    POST   Object "restore" => RestoreObject [RestoreObject] not_built;
-    GET    Object "retention" => GetObjectRetention [GetObjectRetention] {Version} settings::get_retention;
-    PUT    Object "retention" => PutObjectRetention [
-        PutObjectRetention (BypassGovernanceRetention if Bypasses)
-    ] {Version Bypass} settings::put_retention;
-    POST   Object "select" => SelectObjectContent [GetObject] not_built;
-    GET    Object "tagging" => GetObjectTagging [GetObjectTagging] {Version} settings::get_tagging;
-    PUT    Object "tagging" => PutObjectTagging [PutObjectTagging] {Version} settings::put_tagging;
-    DELETE Object "tagging" => DeleteObjectTagging [DeleteObjectTagging] {Version} settings::delete_tagging;
-    GET    Object "torrent" => GetObjectTorrent [GetObjectTorrent] not_built;
-    GET    Object "uploadId" => ListParts [ListMultipartUploadParts] {Upload} list_parts::list_parts;
-    PUT    Object "uploadId" when Header "x-amz-copy-source"
-        => UploadPartCopy [(source GetObject) PutObject] {Upload CopySource} parts::upload_part_copy, partial;
-    PUT    Object "uploadId" => UploadPart [PutObject] {Upload} parts::upload_part, partial;
-    POST   Object "uploadId" => CompleteMultipartUpload [PutObject (GetObject if ComparesEtag)] {Upload Condition}
-        uploads::complete_multipart_upload;
-    DELETE Object "uploadId" => AbortMultipartUpload [AbortMultipartUpload] {Upload} uploads::abort_multipart_upload;
-    POST   Object "uploads" => CreateMultipartUpload [
-        PutObject (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)
-        (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)
-    ] {Class Redirect Lock Tags Acl Encryption} uploads::create_multipart_upload, partial;
+    Service "" {
+        GET when Parameter "max-directory-buckets" => ListDirectoryBuckets [] not_built;
+        GET => ListBuckets [ListAllMyBuckets] list_buckets::list_buckets;
+        // Identity services, which AWS runs separately from S3. Some other servers answer them on
+        // the same port.
+        POST => IdentityServices [] sts::answer, before_authentication;
+    }
+    Service "Action" {
+        GET => IdentityServices [] not_built;
+        POST => IdentityServices [] not_built;
+    }
+    Bucket "" {
+        GET when Value "list-type" "2" => ListObjectsV2 [ListBucket] {Listing}
+            list_objects::list_objects_v2;
+        GET => ListObjects [ListBucket] {Listing} list_objects::list_objects;
+        PUT => CreateBucket [CreateBucket] {Acl} basics::create_bucket;
+        HEAD => HeadBucket [ListBucket] basics::head_bucket;
+        DELETE => DeleteBucket [DeleteBucket] basics::delete_bucket;
+        POST => PostObject
+            [PutObject (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)
+             (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)]
+            {Class Redirect Lock Tags Acl Encryption}
+            post::post_object, before_authentication;
+        OPTIONS => PreflightRequest [] cors::preflight, before_authentication;
+    }
+    Object "" {
+        GET => GetObject [GetObject] {Version} get::get_object;
+        HEAD => HeadObject [GetObject] {Version} get::head_object;
+        PUT when Header "x-amz-copy-source" => CopyObject
+            [(source GetObject) PutObject (GetObject if ComparesEtag) (PutObjectAcl if SetsAcl)
+             (PutObjectTagging if SetsTags) (PutObjectRetention if SetsRetention)
+             (PutObjectLegalHold if SetsLegalHold)]
+            {CopySource Directives Condition Class Redirect Lock Acl Encryption}
+            copy::copy_object;
+        PUT => PutObject
+            [PutObject (GetObject if ComparesEtag) (PutObjectAcl if SetsAcl)
+             (PutObjectTagging if SetsTags) (PutObjectRetention if SetsRetention)
+             (PutObjectLegalHold if SetsLegalHold)]
+            {Condition Class Redirect Lock Tags Acl Encryption}
+            put::put_object;
+        DELETE => DeleteObject
+            [DeleteObject (GetObject if ComparesEtag) (BypassGovernanceRetention if Bypasses)]
+            {Version Condition Bypass}
+            delete::delete_object;
+        OPTIONS => PreflightRequest [] cors::preflight, before_authentication;
+    }
+    Bucket "abac" {
+        GET => GetBucketAbac [GetBucketTagging]
+            config::default("AbacStatus", "<Status>Disabled</Status>");
+        PUT => PutBucketAbac [PutBucketTagging] not_built;
+    }
+    Bucket "accelerate" {
+        GET => GetBucketAccelerateConfiguration [GetAccelerateConfiguration]
+            config::default("AccelerateConfiguration", "");
+        PUT => PutBucketAccelerateConfiguration [PutAccelerateConfiguration] not_built;
+    }
+    Bucket "acl" {
+        GET => GetBucketAcl [GetBucketAcl] acl::get;
+        PUT => PutBucketAcl [PutBucketAcl] {Acl} acl::put;
+    }
+    Bucket "analytics" {
+        GET when Parameter "id" => GetBucketAnalyticsConfiguration [GetAnalyticsConfiguration]
+            config::missing("NoSuchConfiguration", NO_CONFIGURATION);
+        GET => ListBucketAnalyticsConfigurations [GetAnalyticsConfiguration]
+            config::default(
+                "ListBucketAnalyticsConfigurationResult",
+                "<IsTruncated>false</IsTruncated>"
+            );
+        PUT => PutBucketAnalyticsConfiguration [PutAnalyticsConfiguration] not_built;
+        DELETE => DeleteBucketAnalyticsConfiguration [PutAnalyticsConfiguration] not_built;
+    }
+    Bucket "cors" {
+        GET => GetBucketCors [GetBucketCORS] config::get(&CORS);
+        PUT => PutBucketCors [PutBucketCORS] config::put(&CORS);
+        DELETE => DeleteBucketCors [PutBucketCORS] config::delete(&CORS);
+    }
+    Bucket "delete" {
+        POST => DeleteObjects
+            [(each_key DeleteObject) (each_key GetObject if ComparesEtag)
+             (each_key BypassGovernanceRetention if Bypasses)]
+            {Bypass}
+            delete::delete_objects;
+    }
+    Bucket "encryption" {
+        GET => GetBucketEncryption [GetEncryptionConfiguration] config::get(&ENCRYPTION);
+        PUT => PutBucketEncryption [PutEncryptionConfiguration] config::put(&ENCRYPTION);
+        DELETE => DeleteBucketEncryption [PutEncryptionConfiguration] config::delete(&ENCRYPTION);
+    }
+    Bucket "intelligent-tiering" {
+        GET when Parameter "id" => GetBucketIntelligentTieringConfiguration
+            [GetIntelligentTieringConfiguration]
+            config::missing("NoSuchConfiguration", NO_CONFIGURATION);
+        GET => ListBucketIntelligentTieringConfigurations [GetIntelligentTieringConfiguration]
+            config::default(
+                "ListBucketIntelligentTieringConfigurationsResult",
+                "<IsTruncated>false</IsTruncated>"
+            );
+        PUT => PutBucketIntelligentTieringConfiguration [PutIntelligentTieringConfiguration]
+            not_built;
+        DELETE => DeleteBucketIntelligentTieringConfiguration [PutIntelligentTieringConfiguration]
+            not_built;
+    }
+    Bucket "inventory" {
+        GET when Parameter "id" => GetBucketInventoryConfiguration [GetInventoryConfiguration]
+            config::missing("NoSuchConfiguration", NO_CONFIGURATION);
+        GET => ListBucketInventoryConfigurations [GetInventoryConfiguration]
+            config::default(
+                "ListInventoryConfigurationsResult",
+                "<IsTruncated>false</IsTruncated>"
+            );
+        PUT => PutBucketInventoryConfiguration [PutInventoryConfiguration] not_built;
+        DELETE => DeleteBucketInventoryConfiguration [PutInventoryConfiguration] not_built;
+    }
+    Bucket "lifecycle" {
+        GET => GetBucketLifecycleConfiguration [GetLifecycleConfiguration] lifecycle::get;
+        PUT => PutBucketLifecycleConfiguration [PutLifecycleConfiguration] lifecycle::put;
+        DELETE => DeleteBucketLifecycle [PutLifecycleConfiguration] lifecycle::delete;
+    }
+    Bucket "location" {
+        GET => GetBucketLocation [GetBucketLocation] basics::get_bucket_location;
+    }
+    Bucket "logging" {
+        GET => GetBucketLogging [GetBucketLogging] logging::get;
+        PUT => PutBucketLogging [PutBucketLogging] logging::put;
+    }
+    Bucket "metadataConfiguration" {
+        GET => GetBucketMetadataConfiguration [GetInventoryConfiguration]
+            config::missing(
+                "MetadataConfigurationNotFound",
+                "The metadata configuration was not found"
+            );
+        POST => CreateBucketMetadataConfiguration [PutInventoryConfiguration] not_built;
+        DELETE => DeleteBucketMetadataConfiguration [PutInventoryConfiguration] not_built;
+    }
+    Bucket "metadataTable" {
+        GET => GetBucketMetadataTableConfiguration [GetInventoryConfiguration]
+            config::missing(
+                "MetadataTableConfigurationNotFound",
+                "The metadata table configuration was not found"
+            );
+        POST => CreateBucketMetadataTableConfiguration [PutInventoryConfiguration] not_built;
+        DELETE => DeleteBucketMetadataTableConfiguration [PutInventoryConfiguration] not_built;
+    }
+    Bucket "metadataAnnotationTable" {
+        PUT => UpdateBucketMetadataAnnotationTableConfiguration [PutInventoryConfiguration]
+            not_built;
+    }
+    Bucket "metadataInventoryTable" {
+        PUT => UpdateBucketMetadataInventoryTableConfiguration [PutInventoryConfiguration]
+            not_built;
+    }
+    Bucket "metadataJournalTable" {
+        PUT => UpdateBucketMetadataJournalTableConfiguration [PutInventoryConfiguration] not_built;
+    }
+    Bucket "metrics" {
+        GET when Parameter "id" => GetBucketMetricsConfiguration [GetMetricsConfiguration]
+            config::missing("NoSuchConfiguration", NO_CONFIGURATION);
+        GET => ListBucketMetricsConfigurations [GetMetricsConfiguration]
+            config::default("ListMetricsConfigurationsResult", "<IsTruncated>false</IsTruncated>");
+        PUT => PutBucketMetricsConfiguration [PutMetricsConfiguration] not_built;
+        DELETE => DeleteBucketMetricsConfiguration [PutMetricsConfiguration] not_built;
+    }
+    Bucket "notification" {
+        GET => GetBucketNotificationConfiguration [GetBucketNotification]
+            config::default("NotificationConfiguration", "");
+        PUT => PutBucketNotificationConfiguration [PutBucketNotification] not_built;
+    }
+    Bucket "object-lock" {
+        GET => GetObjectLockConfiguration [GetBucketObjectLockConfiguration] object_lock::get;
+        PUT => PutObjectLockConfiguration [PutBucketObjectLockConfiguration] object_lock::put;
+    }
+    Bucket "ownershipControls" {
+        GET => GetBucketOwnershipControls [GetBucketOwnershipControls] ownership_controls::get;
+        PUT => PutBucketOwnershipControls [PutBucketOwnershipControls] ownership_controls::put;
+        DELETE => DeleteBucketOwnershipControls [PutBucketOwnershipControls]
+            ownership_controls::delete;
+    }
+    Bucket "policy" {
+        GET => GetBucketPolicy [GetBucketPolicy] policy::get;
+        PUT => PutBucketPolicy [PutBucketPolicy] policy::put;
+        DELETE => DeleteBucketPolicy [DeleteBucketPolicy] policy::delete;
+    }
+    Bucket "policyStatus" {
+        GET => GetBucketPolicyStatus [GetBucketPolicyStatus] policy::get_status;
+    }
+    Bucket "publicAccessBlock" {
+        GET => GetPublicAccessBlock [GetBucketPublicAccessBlock] public_access_block::get;
+        PUT => PutPublicAccessBlock [PutBucketPublicAccessBlock] public_access_block::put;
+        DELETE => DeletePublicAccessBlock [PutBucketPublicAccessBlock] public_access_block::delete;
+    }
+    Bucket "replication" {
+        GET => GetBucketReplication [GetReplicationConfiguration]
+            config::missing(
+                "ReplicationConfigurationNotFoundError",
+                "The replication configuration was not found"
+            );
+        PUT => PutBucketReplication [PutReplicationConfiguration] not_built;
+        DELETE => DeleteBucketReplication [PutReplicationConfiguration] not_built;
+    }
+    Bucket "requestPayment" {
+        GET => GetBucketRequestPayment [GetBucketRequestPayment]
+            config::default("RequestPaymentConfiguration", "<Payer>BucketOwner</Payer>");
+        PUT => PutBucketRequestPayment [PutBucketRequestPayment] not_built;
+    }
+    Bucket "session" {
+        GET => CreateSession [] not_built;
+    }
+    Bucket "tagging" {
+        GET => GetBucketTagging [GetBucketTagging] config::get(&TAGGING);
+        PUT => PutBucketTagging [PutBucketTagging] config::put(&TAGGING);
+        DELETE => DeleteBucketTagging [PutBucketTagging] config::delete(&TAGGING);
+    }
+    Bucket "uploads" {
+        GET => ListMultipartUploads [ListBucketMultipartUploads]
+            list_uploads::list_multipart_uploads;
+    }
+    Bucket "versioning" {
+        GET => GetBucketVersioning [GetBucketVersioning] versioning::get;
+        PUT => PutBucketVersioning [PutBucketVersioning] versioning::put;
+    }
+    Bucket "versions" {
+        GET => ListObjectVersions [ListBucketVersions] {Listing}
+            list_versions::list_object_versions;
+    }
+    Bucket "website" {
+        GET => GetBucketWebsite [GetBucketWebsite] config::get(&WEBSITE);
+        PUT => PutBucketWebsite [PutBucketWebsite] config::put(&WEBSITE);
+        DELETE => DeleteBucketWebsite [DeleteBucketWebsite] config::delete(&WEBSITE);
+    }
+    Object "acl" {
+        GET => GetObjectAcl [GetObjectAcl] {Version} settings::get_acl;
+        PUT => PutObjectAcl [PutObjectAcl] {Version Acl} settings::put_acl;
+    }
+    Object "annotation" {
+        GET when Parameter "annotationName" => GetObjectAnnotation [] not_built;
+        GET => ListObjectAnnotations [] not_built;
+        PUT => PutObjectAnnotation [] not_built;
+        DELETE => DeleteObjectAnnotation [] not_built;
+    }
+    Object "append" {
+        PUT => AppendObject [] not_built;
+    }
+    Object "attributes" {
+        GET => GetObjectAttributes [GetObject GetObjectAttributes] {Version}
+            get::get_object_attributes;
+    }
+    Object "encryption" {
+        PUT => UpdateObjectEncryption [] not_built;
+    }
+    Object "legal-hold" {
+        GET => GetObjectLegalHold [GetObjectLegalHold] {Version} settings::get_legal_hold;
+        PUT => PutObjectLegalHold [PutObjectLegalHold] {Version} settings::put_legal_hold;
+    }
+    Object "renameObject" {
+        PUT => RenameObject [] not_built;
+    }
+    Object "restore" {
+        POST => RestoreObject [RestoreObject] not_built;
+    }
+    Object "retention" {
+        GET => GetObjectRetention [GetObjectRetention] {Version} settings::get_retention;
+        PUT => PutObjectRetention
+            [PutObjectRetention (BypassGovernanceRetention if Bypasses)]
+            {Version Bypass}
+            settings::put_retention;
+    }
+    Object "select" {
+        POST => SelectObjectContent [GetObject] not_built;
+    }
+    Object "tagging" {
+        GET => GetObjectTagging [GetObjectTagging] {Version} settings::get_tagging;
+        PUT => PutObjectTagging [PutObjectTagging] {Version} settings::put_tagging;
+        DELETE => DeleteObjectTagging [DeleteObjectTagging] {Version} settings::delete_tagging;
+    }
+    Object "torrent" {
+        GET => GetObjectTorrent [GetObjectTorrent] not_built;
+    }
+    Object "uploadId" {
+        GET => ListParts [ListMultipartUploadParts] {Upload} list_parts::list_parts;
+        PUT when Header "x-amz-copy-source" => UploadPartCopy
+            [(source GetObject) PutObject]
+            {Upload CopySource}
+            parts::upload_part_copy, partial;
+        PUT => UploadPart [PutObject] {Upload} parts::upload_part, partial;
+        POST => CompleteMultipartUpload [PutObject (GetObject if ComparesEtag)] {Upload Condition}
+            uploads::complete_multipart_upload;
+        DELETE => AbortMultipartUpload [AbortMultipartUpload] {Upload}
+            uploads::abort_multipart_upload;
+    }
+    Object "uploads" {
+        POST => CreateMultipartUpload
+            [PutObject (PutObjectAcl if SetsAcl) (PutObjectTagging if SetsTags)
+             (PutObjectRetention if SetsRetention) (PutObjectLegalHold if SetsLegalHold)]
+            {Class Redirect Lock Tags Acl Encryption}
+            uploads::create_multipart_upload, partial;
+    }
 };
 
 const NO_CONFIGURATION: &str = "The specified configuration does not exist.";

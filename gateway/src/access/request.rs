@@ -1,6 +1,6 @@
 //! A request as its handler sees it.
 //!
-//! Not here: how it is made (see `dispatch`), its body (see `body`).
+//! Not here: how it is made (see `service::extract`), its body (see `body`).
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -150,6 +150,34 @@ pub(crate) struct RequestContext {
 }
 
 impl RequestContext {
+    /// Returns a request that arrives now and has neither a query nor arguments.
+    pub(crate) fn new(
+        gateway: Arc<Gateway>,
+        connection: Connection,
+        operation: &'static Operation,
+        parts: Parts,
+        target: Target,
+        caller: Caller,
+    ) -> Self {
+        Self {
+            gateway,
+            received_ms: wire::clock::now_ms(),
+            connection,
+            operation,
+            parts,
+            merged_headers: None,
+            query: Query::default(),
+            bucket_name: target.bucket.as_deref().and_then(|name| BucketName::new(name).ok()),
+            target,
+            caller,
+            arguments: Arguments::default(),
+            resolved: Resolved::default(),
+            findings: Arc::default(),
+            witness: AtomicU64::new(0),
+            version_witness: AtomicU64::new(0),
+        }
+    }
+
     /// Returns a request for a key that this request stands for: the PutObject of a form, whose
     /// fields have become headers, or a page of a website.
     pub(crate) fn for_key(&self, caller: Caller, key: KeyName, mut headers: HeaderMap) -> Self {
@@ -196,34 +224,18 @@ impl RequestContext {
     ) -> Arc<Self> {
         let (mut parts, ()) = Request::new(()).into_parts();
         parts.method = Method::PUT;
-        let mut headers = HeaderMap::new();
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        parts.headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         let source = LoggedBucket {
             name: source.source_name().as_str().to_owned(),
             owner: source.owner.id.0.clone(),
         };
-        Arc::new(Self {
-            gateway: gateway.clone(),
-            received_ms: wire::clock::now_ms(),
-            // Many policies refuse requests without TLS. This one does not leave the cluster.
-            connection: Connection { is_secure: true, ..Connection::default() },
-            operation: &DELIVERY,
-            parts,
-            merged_headers: Some(headers),
-            query: Query::default(),
-            target: Target {
-                bucket: Some(target.as_str().to_owned()),
-                key: Some(key),
-                is_virtual_host: false,
-            },
-            bucket_name: Some(target.clone()),
-            caller: Caller::LogDelivery(source),
-            arguments: Default::default(),
-            resolved: Default::default(),
-            findings: Arc::default(),
-            witness: AtomicU64::new(0),
-            version_witness: AtomicU64::new(0),
-        })
+        let caller = Caller::LogDelivery(source);
+        let bucket = Some(target.as_str().to_owned());
+        let target = Target { bucket, key: Some(key), is_virtual_host: false };
+
+        // Many policies refuse requests without TLS. This one does not leave the cluster.
+        let connection = Connection { is_secure: true, ..Connection::default() };
+        Arc::new(Self::new(gateway.clone(), connection, &DELIVERY, parts, target, caller))
     }
 
     /// Returns its headers, including those in the query of a signed URL.

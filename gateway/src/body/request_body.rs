@@ -13,19 +13,14 @@
 //! Not here: digests (`body::digest`) and claimed checksums (`protocol::checksum`).
 
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use auth::{ChunkDecoder, Payload, PayloadHash, Trailer};
+use axum::body::{Body, HttpBody};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
-use http::HeaderMap;
-use http::header::EXPECT;
-use http_body::Body;
 use http_body_util::BodyExt;
-use http_body_util::combinators::UnsyncBoxBody;
 
 use crate::access::authentication::Caller;
 use crate::access::request::RequestContext;
@@ -33,11 +28,6 @@ use crate::limits::budget::guarded;
 use crate::protocol::checksum;
 use crate::protocol::error::S3Error;
 
-/// After an error, at most this many bytes of the body are read and discarded.
-const DRAIN_BYTES: u64 = 16 << 20;
-/// After an error, the rest of the body is read for at most this long. Then the connection is
-/// closed.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
 /// A body that is read whole is charged this many times, because its handler also holds what it
 /// parses from it.
 const DOCUMENT_COPIES: usize = 3;
@@ -46,135 +36,49 @@ const DOCUMENT_COPIES: usize = 3;
 const FRAME_PIECES_MAX: usize = 16;
 
 /// The stream that a body is read from.
-///
-/// If it is dropped before its end, a task goes on reading for a while. A client that is still
-/// sending reads our answer only if we accept what it sends. Its connection also stays usable.
-pub(crate) struct Source {
-    bytes: Origin,
-    /// Whether `100 Continue` was sent. None if the client does not wait for it.
-    invited: Option<Arc<AtomicBool>>,
-    /// Number of bytes that have been read.
-    received: Arc<AtomicU64>,
-    /// Whether the end has been read.
-    is_at_end: bool,
-}
-
-enum Origin {
-    /// What a client sends. An error means that it disconnected or sent malformed framing.
-    Client(UnsyncBoxBody<Bytes, S3Error>),
+pub(crate) enum Source {
+    /// A whole body. An error means that the client disconnected or sent malformed framing.
+    Body(Body),
     /// The file in a form.
     Stream(BoxStream<'static, Result<Bytes, S3Error>>),
 }
 
 impl Source {
-    /// Makes a source from the body of a client's request.
-    pub(crate) fn client(
-        body: impl Body<Data = Bytes> + Send + 'static,
-        headers: &HeaderMap,
-    ) -> Self {
-        let waits = headers
-            .get(EXPECT)
-            .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
-        // This includes empty bodies, for which hyper never sends `100 Continue`. If botocore gets
-        // an answer without it, it misreads the next answer on that connection and waits forever.
-        // So the connection must be closed.
-        let invited = waits.then(Arc::default);
-        let body = body.map_err(|_| S3Error::incomplete_body()).boxed_unsync();
-        Self { bytes: Origin::Client(body), invited, received: Arc::default(), is_at_end: false }
-    }
-
     /// Makes a source from a body in memory.
-    pub(crate) fn memory(bytes: impl Into<Bytes>) -> Self {
-        Self::client(http_body_util::Full::new(bytes.into()), &HeaderMap::new())
+    pub(crate) fn memory(bytes: impl Into<Body>) -> Self {
+        Self::Body(bytes.into())
     }
 
     /// Makes a source from a part of another body.
     pub(crate) fn stream(
         bytes: impl Stream<Item = Result<Bytes, S3Error>> + Send + 'static,
     ) -> Self {
-        Self {
-            bytes: Origin::Stream(Box::pin(bytes)),
-            invited: None,
-            received: Arc::default(),
-            is_at_end: false,
-        }
+        Self::Stream(Box::pin(bytes))
     }
 
-    /// Returns a flag that tells whether the client was asked to send its body, or None if the
-    /// client does not wait for that. If it was not asked, the connection cannot be used again.
-    pub(crate) fn invitation(&self) -> Option<Arc<AtomicBool>> {
-        self.invited.clone()
-    }
-
-    /// Returns the number of bytes that have been read, which goes on counting.
-    pub(crate) fn received(&self) -> Arc<AtomicU64> {
-        self.received.clone()
-    }
-
+    /// Returns the next data, which is never empty.
     async fn frame(&mut self) -> Option<Result<Bytes, S3Error>> {
-        if let Some(invited) = &self.invited
-            && self.exact_length() != Some(0)
-        {
-            invited.store(true, Ordering::Release);
-        }
         loop {
-            let frame = match &mut self.bytes {
-                Origin::Client(body) => body.frame().await,
-                Origin::Stream(body) => {
-                    body.next().await.map(|data| data.map(http_body::Frame::data))
-                }
+            let data = match self {
+                Self::Body(body) => match body.frame().await? {
+                    // S3 does not use HTTP's own trailers.
+                    Ok(frame) => Ok(frame.into_data().unwrap_or_default()),
+                    Err(_) => Err(S3Error::incomplete_body()),
+                },
+                Self::Stream(stream) => stream.next().await?,
             };
-            let Some(frame) = frame else {
-                self.is_at_end = true;
-                return None;
-            };
-            match frame.map(http_body::Frame::into_data) {
-                Ok(Ok(data)) if data.is_empty() => {}
-                Ok(Ok(data)) => {
-                    self.received.fetch_add(data.len() as u64, Ordering::Relaxed);
-                    return Some(Ok(data));
-                }
-                // S3 does not use HTTP's own trailers.
-                Ok(Err(_)) => {}
-                Err(error) => {
-                    self.is_at_end = true;
-                    return Some(Err(error));
-                }
+            if !data.as_ref().is_ok_and(Bytes::is_empty) {
+                return Some(data);
             }
         }
     }
 
     /// Returns the Content-Length, if there is one.
     fn exact_length(&self) -> Option<u64> {
-        match &self.bytes {
-            Origin::Client(body) => body.size_hint().exact(),
-            Origin::Stream(_) => None,
+        match self {
+            Self::Body(body) => body.size_hint().exact(),
+            Self::Stream(_) => None,
         }
-    }
-}
-
-impl Drop for Source {
-    fn drop(&mut self) {
-        let Origin::Client(body) = &mut self.bytes else { return };
-        let is_uninvited =
-            self.invited.as_ref().is_some_and(|invited| !invited.load(Ordering::Acquire));
-        if self.is_at_end || body.is_end_stream() || is_uninvited {
-            return;
-        }
-        if tokio::runtime::Handle::try_current().is_err() {
-            return;
-        }
-        let rest = std::mem::take(body);
-        platform::task::spawn(tokio::time::timeout(DRAIN_TIME, drain(rest)));
-    }
-}
-
-async fn drain(mut body: UnsyncBoxBody<Bytes, S3Error>) {
-    let mut left = DRAIN_BYTES;
-    while let Some(Ok(frame)) = body.frame().await {
-        let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
-        let Some(less) = left.checked_sub(bytes) else { return };
-        left = less;
     }
 }
 

@@ -10,11 +10,12 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use client::key_reader::KeyStream;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, SERVER};
 use http::{HeaderMap, Method, StatusCode};
-use http_body::{Body, Frame, SizeHint};
+use http_body::{Frame, SizeHint};
 use wire::clock::UnixMs;
 use wire::status::{Failure, Status};
 
@@ -68,35 +69,6 @@ pub(crate) enum ResponseBody {
     Whole(Bytes),
     /// The body is streamed. The number says how many bytes are still to come.
     Stream(KeyStream, u64),
-    /// Somebody wants to know how much of the body was sent.
-    Counted(Box<ResponseBody>, Counter),
-}
-
-/// Counts the bytes of a body, and tells their number when the body was sent or the connection
-/// broke.
-pub(crate) struct Counter {
-    sent: u64,
-    tell: Option<Box<dyn FnOnce(u64) + Send>>,
-}
-
-impl Drop for Counter {
-    fn drop(&mut self) {
-        if let Some(tell) = self.tell.take() {
-            tell(self.sent);
-        }
-    }
-}
-
-impl ResponseBody {
-    /// No body.
-    pub(crate) const fn empty() -> Self {
-        Self::Whole(Bytes::new())
-    }
-
-    /// Returns the same body. `tell` gets the number of bytes that were sent.
-    pub(crate) fn counted(self, tell: impl FnOnce(u64) + Send + 'static) -> Self {
-        Self::Counted(Box::new(self), Counter { sent: 0, tell: Some(Box::new(tell)) })
-    }
 }
 
 impl From<Bytes> for ResponseBody {
@@ -105,7 +77,7 @@ impl From<Bytes> for ResponseBody {
     }
 }
 
-impl Body for ResponseBody {
+impl HttpBody for ResponseBody {
     type Data = Bytes;
     type Error = Failure;
 
@@ -114,13 +86,6 @@ impl Body for ResponseBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Failure>>> {
         match self.get_mut() {
-            Self::Counted(body, counter) => {
-                let frame = std::task::ready!(Pin::new(body.as_mut()).poll_frame(context));
-                if let Some(Ok(frame)) = &frame {
-                    counter.sent += frame.data_ref().map_or(0, |data| data.len() as u64);
-                }
-                Poll::Ready(frame)
-            }
             Self::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
             Self::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             Self::Stream(_, 0) => Poll::Ready(None),
@@ -153,22 +118,67 @@ impl Body for ResponseBody {
         match self {
             Self::Whole(bytes) => bytes.is_empty(),
             Self::Stream(_, left) => *left == 0,
-            Self::Counted(body, _) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
+            // With an exact size, axum would add `Content-Length: 0` even to a 304 for HEAD, which
+            // says that the object is empty. hyper adds the header where it belongs.
+            Self::Whole(bytes) if bytes.is_empty() => SizeHint::default(),
             Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Stream(_, left) => SizeHint::with_exact(*left),
-            Self::Counted(body, _) => body.size_hint(),
         }
+    }
+}
+
+/// Returns a body that calls `on_end` when it was sent or the connection broke, with the number of
+/// bytes that were sent.
+pub(crate) fn on_body_end(body: Body, on_end: impl FnOnce(u64) + Send + Unpin + 'static) -> Body {
+    Body::new(CountedBody { body, sent: 0, on_end: Some(on_end) })
+}
+
+struct CountedBody<F: FnOnce(u64)> {
+    body: Body,
+    sent: u64,
+    on_end: Option<F>,
+}
+
+impl<F: FnOnce(u64)> Drop for CountedBody<F> {
+    fn drop(&mut self) {
+        if let Some(on_end) = self.on_end.take() {
+            on_end(self.sent);
+        }
+    }
+}
+
+impl<F: FnOnce(u64) + Unpin> HttpBody for CountedBody<F> {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        if let Poll::Ready(Some(Ok(frame))) = &frame {
+            self.sent += frame.data_ref().map_or(0, |data| data.len() as u64);
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 
 /// An answer without a body.
 pub(crate) fn empty(status: StatusCode) -> Response {
-    let mut response = Response::new(ResponseBody::empty());
+    let mut response = Response::new(Bytes::new().into());
     *response.status_mut() = status;
     response
 }
@@ -262,8 +272,7 @@ fn sts_error_body(refusal: &S3Error, id: RequestId) -> Bytes {
 }
 
 /// Adds the headers that every answer has.
-pub(crate) fn stamp(response: &mut Response, id: RequestId) {
-    let headers = response.headers_mut();
+pub(crate) fn stamp(headers: &mut HeaderMap, id: RequestId) {
     let digits = HeaderValue::from_str(id.as_str()).expect("hexadecimal digits are a header value");
     headers.insert(X_AMZ_REQUEST_ID, digits);
     headers.insert(X_AMZ_ID_2, HeaderValue::from_static(HOST_ID));

@@ -87,7 +87,8 @@ pub(crate) fn split_host<'a>(
     splits.min_by_key(|(name, _)| name.len()).filter(|(name, _)| !name.is_empty())
 }
 
-fn key_of(raw: &str) -> Result<Option<KeyName>, S3Error> {
+/// Decodes the key in a path. An empty text names no key.
+pub(crate) fn key_of(raw: &str) -> Result<Option<KeyName>, S3Error> {
     if raw.is_empty() {
         return Ok(None);
     }

@@ -9,7 +9,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::GatewayConfig;
 use crate::proxies::TrustedProxies;
-use crate::tests::harness::{Call, gateway_with, put, read_until, serve, verdict, with_bucket};
+use crate::tests::harness::{
+    Call, Signing, gateway_with, put, read_until, serve, verdict, with_bucket,
+};
 
 /// Starts a gateway that listens on a socket.
 async fn served() -> (std::net::SocketAddr, CancellationToken, tokio::task::JoinHandle<()>) {
@@ -188,6 +190,72 @@ async fn metadata_may_be_many_short_headers() {
     let answer = read_until(&mut stream, "\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     assert_eq!(om.take_commits()[0].attributes.user_metadata.len(), 500);
+    shutdown.cancel();
+    served.await.unwrap();
+}
+
+/// Sends one request over a new connection and returns the whole response.
+async fn raw_response(address: std::net::SocketAddr, call: Call<'_>) -> String {
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(&call.header("connection", "close").wire()).await.unwrap();
+    read_until(&mut stream, "never").await
+}
+
+#[tokio::test]
+async fn the_router_adds_no_headers_to_empty_responses() {
+    let (address, shutdown, served) = served().await;
+
+    for (call, status, has_length) in [
+        (Call::new("PUT", "/bucket/key"), 200, true),
+        (Call::new("HEAD", "/bucket/key"), 200, true),
+        (Call::new("HEAD", "/bucket/key").header("if-none-match", "*"), 304, false),
+        (Call::new("GET", "/bucket/key").header("if-none-match", "*"), 304, false),
+        (Call::new("DELETE", "/bucket/key"), 204, false),
+        (Call::new("HEAD", "/bucket/key"), 404, false),
+        (Call::new("HEAD", "/bucket"), 200, false),
+        (Call::new("GET", "/minio/health/live").signing(Signing::None), 200, true),
+    ] {
+        let response = raw_response(address, call).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{response}");
+        assert_eq!(response.contains("\ncontent-length: 0"), has_length, "{response}");
+        assert!(!response.contains("\nallow:") && !response.contains("chunked"), "{response}");
+    }
+
+    shutdown.cancel();
+    served.await.unwrap();
+}
+
+#[tokio::test]
+async fn unusual_targets_get_errors_of_s3() {
+    let (address, shutdown, served) = served().await;
+
+    for (method, target, code) in [
+        ("OPTIONS", "*", "BadRequest"),
+        ("CONNECT", "127.0.0.1:9000", "MethodNotAllowed"),
+        ("BREW", "/minio/health/live", "MethodNotAllowed"),
+        ("GET", "/bucket/%FF", "InvalidURI"),
+        ("GET", "//key", "InvalidBucketName"),
+    ] {
+        let call = Call::new(method, target).signing(Signing::None);
+        let response = raw_response(address, call).await;
+        assert!(response.contains(&format!("<Code>{code}</Code>")), "{response}");
+        assert!(response.contains("\nx-amz-request-id: "), "{response}");
+    }
+
+    shutdown.cancel();
+    served.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_body_is_drained_when_an_extractor_refuses_its_request() {
+    let (address, shutdown, served) = served().await;
+    let mut stream = TcpStream::connect(address).await.unwrap();
+
+    let body = vec![0; 1 << 20];
+    stream.write_all(&Call::new("PUT", "/bucket/%FF").body(&body).wire()).await.unwrap();
+    assert!(read_until(&mut stream, "</Error>").await.contains("InvalidURI"));
+    ask(&mut stream).await;
+
     shutdown.cancel();
     served.await.unwrap();
 }

@@ -20,7 +20,7 @@ use crate::body::request_body::Source;
 use crate::bucket::config::Kind;
 use crate::protocol::cors::{self, Question, Rule};
 use crate::protocol::error::S3Error;
-use crate::protocol::response::{self, Outcome, Response};
+use crate::protocol::response::{self, Outcome};
 use crate::protocol::target::{Target, bucket_of_host};
 use crate::protocol::xml::{Element, XmlWriter};
 
@@ -118,10 +118,10 @@ impl CrossOrigin {
     }
 
     /// Adds the headers if a rule allows the page to see the answer.
-    pub(crate) async fn allow(&self, answer: &mut Response) {
+    pub(crate) async fn allow(&self, headers: &mut HeaderMap) {
         match rules(&self.gateway, &self.bucket).await {
             Ok(rules) => {
-                self.question.answer(&rules, answer.headers_mut());
+                self.question.answer(&rules, headers);
             }
             Err(error) => tracing::debug!(%error, "the CORS rules of a bucket cannot be read"),
         }

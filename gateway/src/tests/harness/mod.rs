@@ -5,7 +5,6 @@ pub(crate) mod om;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use client::service::Datanodes;
 use hmac::{Hmac, KeyInit, Mac};
 use http::{HeaderMap, Request, StatusCode};
@@ -14,11 +13,11 @@ use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
 
 use crate::access::gateway::Gateway;
-use crate::body::request_body::Source;
 use crate::config::GatewayConfig;
-use crate::dispatch;
+use crate::service;
 use crate::tests::harness::om::TestOm;
 
 /// The access key of the first user. The secret of every access key is `secret-of-` followed by the
@@ -191,9 +190,8 @@ impl<'a> Call<'a> {
 
     /// Sends the body with another head, as somebody might do who has seen a signed request.
     pub(crate) async fn send_as(&self, request: Request<()>, gateway: &Arc<Gateway>) -> Answer {
-        let (parts, ()) = request.into_parts();
-        let body = Source::memory(Bytes::copy_from_slice(self.body));
-        let response = dispatch::answer(gateway.clone(), parts, body).await;
+        let request = request.map(|()| self.body.to_vec().into());
+        let Ok(response) = service::new(gateway.clone()).oneshot(request).await;
         let (head, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         Answer {

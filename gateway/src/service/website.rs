@@ -13,12 +13,14 @@
 //! 4. A rule with the error's code redirects.
 //! 5. The error document is shown with the error's status, or a plain page.
 //!
-//! Not here: the configuration (`protocol::website`), which hosts are websites (`dispatch`).
+//! Not here: the configuration (`protocol::website`), which hosts are websites (`layers::host`).
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use auth::{Action, Payload};
+use axum::Router;
+use axum::extract::FromRequestParts;
+use axum::routing::any;
 use http::header::{
     HOST, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE, LOCATION,
     RANGE,
@@ -29,92 +31,92 @@ use wire::names::{BucketName, KeyName};
 use wire::om::KeyInfo;
 
 use crate::access::authentication::Caller;
-use crate::access::gateway::Gateway;
 use crate::access::operation::{Ask, Operation};
-use crate::access::request::{Connection, RequestContext};
+use crate::access::request::RequestContext;
 use crate::body::request_body::Source;
 use crate::bucket::config::cors;
 use crate::bucket::config::website::{WEBSITE, present};
-use crate::log_delivery::{self, Records};
-use crate::logs::activity::About;
 use crate::object::get;
 use crate::protocol::error::{S3Error, clip};
 use crate::protocol::headers::sent_again;
-use crate::protocol::query::Query;
 use crate::protocol::response::{self, Outcome, RequestId, Response};
-use crate::protocol::target::{Target, parse_key};
+use crate::protocol::target::{Target, key_of};
 use crate::protocol::website::{Visit, Website, error_page, set_error};
+use crate::service::bucket_records;
+use crate::service::exchange::Exchange;
+use crate::service::extract::take_head;
+use crate::service::layers::host::WebsiteBucket;
+use crate::service::reply::Reply;
 
 /// What a visitor does, and what the authorizer is asked about each object.
 static VISIT: Operation = Operation::plain("VisitWebsite", &[Ask::of(Action::GetObject)]);
 
-/// Answers a request to the website of `bucket`.
-pub(crate) async fn visit(
-    gateway: Arc<Gateway>,
-    parts: Parts,
-    body: Source,
-    bucket: String,
-    id: RequestId,
-    (about, records): (&mut About, &mut Records),
-) -> Outcome {
-    about.operation = Some(VISIT.name);
-    about.bucket = Some(clip(&bucket));
-    if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(&parts.method) {
-        let refusal = S3Error::method_not_allowed(parts.method.as_str(), "OBJECT");
-        return Err(refusal.with_header("allow", "GET, HEAD, OPTIONS"));
-    }
-    let Ok(name) = BucketName::new(&bucket) else { return Err(S3Error::no_such_bucket(&bucket)) };
-    let context = Arc::new(context_of(gateway, parts, bucket, name.clone())?);
-    about.key = context.target.key.clone();
-    context.connection.charge(&context.caller, context.parts.uri.path())?;
-    if context.parts.method == Method::OPTIONS {
-        return cors::preflight(&context, body).await;
-    }
-    let website =
-        present(&context.gateway, &name).await.map_err(|error| match S3Error::from(error) {
-            refusal if refusal.code == "NoSuchBucket" => S3Error::no_such_bucket(name.as_str()),
-            refusal => refusal,
-        })?;
-    let Some(website) = website else {
-        let (code, message) = WEBSITE.missing;
-        return Err(S3Error::not_found(code, message).with("BucketName", name.as_str()));
-    };
-    let outcome = show(&context, &website, id).await;
-    *records = log_delivery::records(
-        &context,
-        || format!("WEBSITE.{}.OBJECT", context.parts.method),
-        &outcome,
-    );
-    outcome
+/// Returns the router of all websites. Every path is a key.
+pub(super) fn router() -> Router {
+    // `Visitor` refuses other methods in the form that S3 uses.
+    Router::new().fallback_service(any(visit).options(preflight))
 }
 
-/// Returns the request of an anonymous visitor.
-fn context_of(
-    gateway: Arc<Gateway>,
-    mut parts: Parts,
-    bucket: String,
-    name: BucketName,
-) -> Result<RequestContext, S3Error> {
-    let path = parts.uri.path();
-    let path = path.strip_prefix('/').unwrap_or(path);
-    let key = if path.is_empty() { None } else { Some(parse_key(path)?) };
-    Ok(RequestContext {
-        gateway,
-        received_ms: wire::clock::now_ms(),
-        connection: parts.extensions.remove::<Connection>().unwrap_or_default(),
-        operation: &VISIT,
-        parts,
-        merged_headers: None,
-        query: Query::default(),
-        target: Target { bucket: Some(bucket), key, is_virtual_host: true },
-        bucket_name: Some(name),
-        caller: Caller::Anonymous(Payload::Unsigned),
-        arguments: Default::default(),
-        resolved: Default::default(),
-        findings: Arc::default(),
-        witness: AtomicU64::new(0),
-        version_witness: AtomicU64::new(0),
-    })
+/// The request of an anonymous visitor. It takes the URI and the headers out of the request.
+struct Visitor {
+    exchange: Arc<Exchange>,
+    context: Arc<RequestContext>,
+}
+
+impl<S: Sync> FromRequestParts<S> for Visitor {
+    type Rejection = S3Error;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, S3Error> {
+        let WebsiteBucket(bucket) = parts.extensions.remove().expect("it has chosen this router");
+        let exchange = Exchange::of(&parts.extensions);
+        exchange.progress().about.operation = Some(VISIT.name);
+        exchange.progress().about.bucket = Some(clip(&bucket));
+
+        if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(&parts.method) {
+            let error = S3Error::method_not_allowed(parts.method.as_str(), "OBJECT");
+            return Err(error.with_header("allow", "GET, HEAD, OPTIONS"));
+        }
+        if BucketName::new(&bucket).is_err() {
+            return Err(S3Error::no_such_bucket(&bucket));
+        }
+
+        let path = parts.uri.path();
+        let key = key_of(path.strip_prefix('/').unwrap_or(path))?;
+        exchange.progress().about.key = key.clone();
+        let target = Target { bucket: Some(bucket), key, is_virtual_host: true };
+
+        let caller = Caller::Anonymous(Payload::Unsigned);
+        let (gateway, connection) = (exchange.gateway.clone(), exchange.connection.clone());
+        connection.charge(&caller, path)?;
+
+        let head = take_head(parts);
+        let context = RequestContext::new(gateway, connection, &VISIT, head, target, caller);
+        Ok(Self { exchange, context: Arc::new(context) })
+    }
+}
+
+async fn preflight(visitor: Visitor, body: Source) -> Result<Reply, S3Error> {
+    cors::preflight(&visitor.context, body).await.map(Reply)
+}
+
+async fn visit(Visitor { exchange, context }: Visitor) -> Result<Reply, S3Error> {
+    let name = context.bucket_name()?;
+    let website = match present(&context.gateway, name).await.map_err(S3Error::from) {
+        Ok(Some(website)) => website,
+        Ok(None) => {
+            let (code, message) = WEBSITE.missing;
+            return Err(S3Error::not_found(code, message).with("BucketName", name.as_str()));
+        }
+        Err(error) if error.code == "NoSuchBucket" => {
+            return Err(S3Error::no_such_bucket(name.as_str()));
+        }
+        Err(error) => return Err(error),
+    };
+
+    let outcome = show(&context, &website, exchange.id).await;
+    let log_name = || format!("WEBSITE.{}.OBJECT", context.parts.method);
+    exchange.progress().records = Some(bucket_records::collect(&context, log_name, &outcome));
+    outcome.map(Reply)
 }
 
 /// Finds the answer for the path that a visitor asked for.

@@ -1,0 +1,288 @@
+//! Accepts connections and serves HTTP/1.1. Limits the number of connections, the size of heads and
+//! all waiting times.
+//!
+//! Anybody who reaches the port can open connections and send nothing, or never finish a head. So
+//! there is a limit on connections that have not carried a validly signed request, and a lower one
+//! for each address. This leaves room for users with an account, and limits the memory for
+//! unfinished heads. All other connections are charged to a payer, who has a share of them (see
+//! `connection_slot`).
+//!
+//! Invariants:
+//! * No client can hold a connection forever.
+//! * `serve` returns within the shutdown deadline.
+//!
+//! Not here: what a request does (see `service`), the minimum speed of bodies (see
+//! `request_body`).
+
+mod timeouts;
+
+use std::io;
+use std::net::IpAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use auth::SIGNED_HEADERS_MAX;
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use client::http::tls::{Stream, Tls};
+use client::http::{Lobby, Sender, Standing};
+use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tower::ServiceExt;
+
+use crate::access::gateway::Gateway;
+use crate::access::request::Connection;
+use crate::limits::budget::Budget;
+use crate::limits::connection_slot::ConnectionSlot;
+use crate::log_delivery;
+use crate::metrics;
+use crate::protocol::response::on_body_end;
+use crate::server::timeouts::{CHUNKED_REQUEST, IDLE, REQUEST, Timed};
+use crate::service;
+use crate::service::layers::HttpService;
+
+/// Connections without a signed request may be at most one in this many of `connections_max` ...
+const UNPROVEN_PART: usize = 2;
+/// ... and those from one address at most one in this many.
+const UNPROVEN_PER_ADDRESS_PART: usize = 8;
+/// One in this many connections is never charged to a payer, so that new ones have time to send
+/// their first request.
+const NEWCOMER_PART: usize = 8;
+/// Maximum number of connections above the limit, while those that make room for them are being
+/// closed.
+const CLOSING_MAX: usize = 32;
+/// Number of connections that the kernel queues until they are accepted. A client that finds the
+/// queue full loses a second.
+const BACKLOG: i32 = 4096;
+/// Maximum size of a request's head in bytes. S3 allows 8 KB of headers in addition to the URL.
+const HEAD_BYTES_MAX: usize = 32 << 10;
+/// How long to wait after `accept` failed, as it does while no file descriptors are left.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long the last access logs of buckets may take at shutdown.
+const LOG_DEADLINE: Duration = Duration::from_secs(3);
+/// The answer to a connection above the limit.
+const TOO_MANY: &[u8] = b"HTTP/1.1 503 Slow Down\r\ncontent-type: application/xml\r\n\
+                          retry-after: 1\r\nconnection: close\r\ncontent-length: 118\r\n\r\n\
+                          <Error><Code>SlowDown</Code><Message>Please reduce your request rate: \
+                          too many connections are open.</Message></Error>";
+
+impl Gateway {
+    /// Serves S3 on `listener` until `shutdown` is cancelled, with TLS if `tls` is given. Then lets
+    /// open requests finish within the shutdown deadline and ends the session.
+    pub fn serve(
+        self: Arc<Self>,
+        listener: TcpListener,
+        tls: Option<Arc<Tls>>,
+        shutdown: CancellationToken,
+    ) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
+        // Boxed, so that the code for all requests is compiled in this crate and not in the program
+        // that calls it.
+        Box::pin(async move {
+            let stop = CancellationToken::new();
+            let logs = platform::task::spawn(log_delivery::deliver(self.clone(), stop.clone()));
+            let outcome = serve(self.clone(), listener, tls, shutdown).await;
+            stop.cancel();
+            if tokio::time::timeout(LOG_DEADLINE, logs).await.is_err() {
+                tracing::warn!(
+                    "the latest access logs of buckets could not be written before the shutdown"
+                );
+            }
+            self.session.close().await;
+            outcome
+        })
+    }
+
+    /// Answers an S3 request of the web console, which does not use the S3 port. It is
+    /// authenticated like any other. `peer` is the address that it came from.
+    pub fn answer(
+        self: Arc<Self>,
+        mut request: Request,
+        peer: IpAddr,
+        is_secure: bool,
+    ) -> BoxFuture<'static, Response> {
+        request.extensions_mut().insert(Connection {
+            address: Some(peer),
+            is_trusted: self.config.trusted_proxies.contains(peer),
+            is_secure,
+            is_console: true,
+            ..Connection::default()
+        });
+        // The gateway cannot keep the service, because the service owns the gateway.
+        Box::pin(async move { service::new(self).oneshot(request).await.into_response() })
+    }
+}
+
+/// Accepts connections until `shutdown` is cancelled, then waits for open requests until the
+/// deadline.
+async fn serve(
+    gateway: Arc<Gateway>,
+    listener: TcpListener,
+    tls: Option<Arc<Tls>>,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    SockRef::from(&listener).listen(BACKLOG)?;
+    let connections_max = gateway.config.connections_max;
+    let all = Arc::new(Semaphore::new(connections_max + CLOSING_MAX));
+    let charged = Budget::new(connections_max - connections_max / NEWCOMER_PART);
+    let lobby =
+        Lobby::new(connections_max / UNPROVEN_PART, connections_max / UNPROVEN_PER_ADDRESS_PART);
+    let service = service::new(gateway.clone());
+    let tasks = TaskTracker::new();
+    let abort = CancellationToken::new();
+    loop {
+        let accepted = tokio::select! {
+            () = shutdown.cancelled() => break,
+            accepted = listener.accept() => accepted,
+        };
+        let (stream, address) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "a connection could not be accepted");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+
+        if all.available_permits() <= CLOSING_MAX && !lobby.make_room() {
+            metrics::connection_refused();
+            // Send this if the socket accepts it at once. Do not wait for the client.
+            drop(SockRef::from(&stream).send(TOO_MANY));
+            continue;
+        }
+        let permit = tokio::select! {
+            () = shutdown.cancelled() => break,
+            permit = all.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
+        };
+
+        let is_trusted = gateway.config.trusted_proxies.contains(address.ip());
+        let standing = (!is_trusted).then(|| lobby.enter(address.ip()));
+        let about = Connection {
+            address: Some(address.ip()),
+            sender: Sender::default(),
+            is_trusted,
+            is_secure: tls.is_some(),
+            tls: None,
+            is_console: false,
+            slot: Some(ConnectionSlot::new(charged.clone(), standing.clone())),
+        };
+        // In a box, because the task would otherwise have room for it twice.
+        let connection = Box::pin(serve_connection(
+            gateway.clone(),
+            service.clone(),
+            stream,
+            tls.clone(),
+            shutdown.clone(),
+            about,
+        ));
+        let abort = abort.clone();
+        tasks.spawn(async move {
+            let _held = permit;
+            metrics::connections_changed(1.0);
+            tokio::select! {
+                () = connection => {}
+                () = abort.cancelled() => {}
+                () = sent_away(standing) => metrics::connection_refused(),
+            }
+            metrics::connections_changed(-1.0);
+        });
+    }
+    drop(listener);
+    tasks.close();
+    if tokio::time::timeout(gateway.config.shutdown_deadline, tasks.wait()).await.is_err() {
+        tracing::warn!(
+            connections = tasks.len(),
+            "connections were still open at the shutdown deadline"
+        );
+        abort.cancel();
+        tasks.wait().await;
+    }
+    Ok(())
+}
+
+/// Resolves when a connection without a signed request must be closed to make room for others.
+async fn sent_away(standing: Option<Standing>) {
+    match standing {
+        Some(standing) => standing.sent_away().await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn serve_connection(
+    gateway: Arc<Gateway>,
+    service: impl HttpService,
+    stream: TcpStream,
+    tls: Option<Arc<Tls>>,
+    shutdown: CancellationToken,
+    mut about: Connection,
+) {
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, "a connection ended before it began");
+        return;
+    }
+    let stream = match tls {
+        None => Stream::Plain(stream),
+        Some(tls) => match tls.accept(stream).await {
+            Ok(stream) => stream,
+            Err(error) => {
+                metrics::handshake_failed();
+                tracing::debug!(%error, "a TLS handshake failed");
+                return;
+            }
+        },
+    };
+
+    about.tls = stream.session();
+    let phase = Arc::new(AtomicU8::new(IDLE));
+    let io = TokioIo::new(Timed::new(stream, phase.clone(), &gateway.config));
+    let mut builder = http1::Builder::new();
+    builder
+        .max_headers(SIGNED_HEADERS_MAX)
+        .max_header_size(HEAD_BYTES_MAX)
+        .max_buf_size(gateway.config.connection_buffer_bytes);
+
+    let service = service_fn(move |mut request: Request<hyper::body::Incoming>| {
+        let is_chunked = request.body().size_hint().exact().is_none();
+        phase.store(if is_chunked { CHUNKED_REQUEST } else { REQUEST }, Ordering::Release);
+        request.extensions_mut().insert(about.clone());
+
+        let phase = phase.clone();
+        let set_idle = move |_| phase.store(IDLE, Ordering::Release);
+        let response = service.handle(request.map(Body::new));
+        response.map_ok(|response| response.map(|body| on_body_end(body, set_idle)))
+    });
+
+    let mut connection = pin!(builder.serve_connection(io, service));
+    let outcome = tokio::select! {
+        outcome = connection.as_mut() => outcome,
+        () = shutdown.cancelled() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = outcome {
+        tracing::debug!(%error, "a connection broke");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusal_says_its_length() {
+        let text = std::str::from_utf8(TOO_MANY).unwrap();
+        let (head, body) = text.split_once("\r\n\r\n").unwrap();
+        assert!(head.contains(&format!("content-length: {}", body.len())), "{}", body.len());
+    }
+}

@@ -1,0 +1,256 @@
+//! Limits how long a connection may be idle, take for a head, or leave a response unread.
+//!
+//! hyper has only one timer for reading a head, and it also runs while a connection is idle. We
+//! need a short timeout for heads, against slow-loris attacks, and a long one for idle connections.
+//! So the timers are in the stream itself ([`Timed`]), which knows what the connection is doing.
+//! They cost an active connection only a comparison.
+//!
+//! With TLS, the timers see only decrypted data, so empty TLS records do not reset them. The
+//! handshake has its own deadline.
+
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use client::http::tls::Stream;
+use socket2::SockRef;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, Sleep};
+
+use crate::config::GatewayConfig;
+
+/// Maximum number of bytes that wait in a socket to be sent. Bytes on their way do not count, so a
+/// long link stays full. Without it, each slow reader holds 4 MiB of the kernel's memory and seems
+/// to read nothing for minutes.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
+/// The same for a fast reader, for which the low limit would cost a fifth more time in the kernel.
+const FAST_UNSENT_BYTES_MAX: u32 = 2 << 20;
+/// A reader is fast once it has taken this many bytes, and no write was blocked for [`SLOW_WRITE`]
+/// meanwhile.
+const FAST_READER_BYTES: usize = 2 << 20;
+const SLOW_WRITE: Duration = Duration::from_millis(250);
+/// A write may be blocked for this many times `body_rate_window`. A client with the minimum speed
+/// of a body needs about this long for the unsent bytes.
+const WRITE_WINDOWS: u32 = 4;
+
+/// The connection is waiting for a request.
+pub(super) const IDLE: u8 = 0;
+/// A part of a request's head has arrived.
+const HEAD: u8 = 1;
+/// A request is being answered. Its body has a minimum speed of its own.
+pub(super) const REQUEST: u8 = 2;
+/// The same for a request whose body comes in HTTP chunks.
+pub(super) const CHUNKED_REQUEST: u8 = 3;
+
+/// A stream that fails with a timeout if its client is idle for too long, sends a head too slowly,
+/// or stops reading.
+pub(super) struct Timed {
+    stream: Stream,
+    phase: Arc<AtomicU8>,
+    /// The phase that `since` belongs to.
+    seen: u8,
+    since: Option<Instant>,
+    reading: Timer,
+    writing: Timer,
+    idle_timeout: Duration,
+    header_timeout: Duration,
+    write_timeout: Duration,
+    /// Since when writing has been blocked.
+    stuck_since: Option<Instant>,
+    /// Whether other tasks get their turn before the next read.
+    must_yield: bool,
+    /// Number of bytes written since the last slow write.
+    written_quickly: usize,
+}
+
+impl Timed {
+    pub(super) fn new(stream: Stream, phase: Arc<AtomicU8>, config: &GatewayConfig) -> Self {
+        limit_unsent(&stream, UNSENT_BYTES_MAX);
+        Self {
+            stream,
+            phase,
+            seen: IDLE,
+            since: None,
+            reading: Timer::default(),
+            writing: Timer::default(),
+            idle_timeout: config.idle_timeout,
+            header_timeout: config.header_timeout,
+            write_timeout: config.body_rate_window * WRITE_WINDOWS,
+            stuck_since: None,
+            must_yield: false,
+            written_quickly: 0,
+        }
+    }
+
+    /// Whether the client has taken too long to send something.
+    fn read_is_late(&mut self, context: &mut Context<'_>) -> bool {
+        let phase = self.phase.load(Ordering::Acquire);
+        if phase != self.seen {
+            (self.seen, self.since) = (phase, None);
+        }
+        let timeout = match phase {
+            IDLE => self.idle_timeout,
+            HEAD => self.header_timeout,
+            _ => return false,
+        };
+        let since = *self.since.get_or_insert_with(Instant::now);
+        self.reading.is_past(since + timeout, context)
+    }
+
+    fn note_read(&mut self) {
+        // hyper skips the padding of a chunk's size line byte by byte, and would do so for
+        // megabytes without a pause.
+        self.must_yield = self.phase.load(Ordering::Acquire) == CHUNKED_REQUEST;
+        if self.phase.compare_exchange(IDLE, HEAD, Ordering::AcqRel, Ordering::Acquire).is_ok() {
+            (self.seen, self.since) = (HEAD, None);
+        }
+    }
+
+    /// Adapts the limit of unsent bytes to the client's speed.
+    fn note_written(&mut self, bytes: usize) {
+        let was_fast = self.written_quickly >= FAST_READER_BYTES;
+        let is_slow_write = self.stuck_since.is_some_and(|since| since.elapsed() >= SLOW_WRITE);
+        self.written_quickly =
+            if is_slow_write { 0 } else { self.written_quickly.saturating_add(bytes) };
+
+        let is_fast = self.written_quickly >= FAST_READER_BYTES;
+        if is_fast != was_fast {
+            limit_unsent(
+                &self.stream,
+                if is_fast { FAST_UNSENT_BYTES_MAX } else { UNSENT_BYTES_MAX },
+            );
+        }
+    }
+
+    fn watch_write<T>(
+        &mut self,
+        outcome: Poll<io::Result<T>>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<T>> {
+        if outcome.is_ready() {
+            // A client that still reads the end of an answer is not idle.
+            if self.stuck_since.take().is_some() && self.seen == IDLE {
+                self.since = Some(Instant::now());
+            }
+            return outcome;
+        }
+        let since = *self.stuck_since.get_or_insert_with(Instant::now);
+        if self.writing.is_past(since + self.write_timeout, context) {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        Poll::Pending
+    }
+}
+
+/// A timer that is reset only when it fires too early, which is cheaper than a reset for every read
+/// or write.
+#[derive(Default)]
+struct Timer {
+    sleep: Option<Pin<Box<Sleep>>>,
+}
+
+impl Timer {
+    /// Returns whether `deadline` has passed. Otherwise the task is woken when it does.
+    fn is_past(&mut self, deadline: Instant, context: &mut Context<'_>) -> bool {
+        let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
+        if sleep.deadline() > deadline {
+            sleep.as_mut().reset(deadline);
+        }
+        while sleep.as_mut().poll(context).is_ready() {
+            if sleep.deadline() >= deadline {
+                return true;
+            }
+            sleep.as_mut().reset(deadline);
+        }
+        false
+    }
+}
+
+impl AsyncRead for Timed {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if std::mem::take(&mut this.must_yield) {
+            ready!(pin!(tokio::task::yield_now()).poll(context));
+        }
+        match Pin::new(&mut this.stream).poll_read(context, buffer) {
+            Poll::Pending if this.read_is_late(context) => {
+                Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+            }
+            Poll::Pending => Poll::Pending,
+            ready => {
+                this.note_read();
+                ready
+            }
+        }
+    }
+}
+
+impl AsyncWrite for Timed {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[io::IoSlice::new(data)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        // TLS has a buffer of its own. It is emptied first, so that it holds only one write for a
+        // slow reader.
+        let outcome = match Pin::new(&mut this.stream).poll_flush(context)? {
+            Poll::Ready(()) => Pin::new(&mut this.stream).poll_write_vectored(context, slices),
+            Poll::Pending => Poll::Pending,
+        };
+        if let Poll::Ready(Ok(bytes)) = &outcome {
+            this.note_written(*bytes);
+        }
+        this.watch_write(outcome, context)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let outcome = Pin::new(&mut this.stream).poll_flush(context);
+        if outcome.is_ready() {
+            this.note_written(0);
+        }
+        this.watch_write(outcome, context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let outcome = Pin::new(&mut this.stream).poll_shutdown(context);
+        this.watch_write(outcome, context)
+    }
+}
+
+/// Sets how many bytes may wait in a socket to be sent.
+#[cfg(target_os = "linux")]
+fn limit_unsent(stream: &Stream, bytes: u32) {
+    let socket: &TcpStream = match stream {
+        Stream::Plain(socket) => socket,
+        Stream::Secure(stream) => stream.get_ref().0,
+    };
+    if let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(bytes) {
+        tracing::debug!(%error, "the unsent bytes of a connection could not be limited");
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn limit_unsent(_: &Stream, _: u32) {}

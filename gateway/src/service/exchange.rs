@@ -1,0 +1,101 @@
+//! What the layers, extractors and handlers share about one request and its response.
+//!
+//! It is an extension of the request and not of the response, because a request whose client
+//! disconnects has no response and must still be logged.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use axum::extract::Request;
+use client::http::Sender;
+use http::{Extensions, Method, Uri};
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::access::gateway::Gateway;
+use crate::access::request::{Connection, RequestContext};
+use crate::limits::payer::Payer;
+use crate::logs::activity::About;
+use crate::protocol::error::Denial;
+use crate::protocol::response::RequestId;
+use crate::proxies::came_by_https;
+use crate::routes::Route;
+use crate::service::bucket_records::Records;
+
+/// One request and its response.
+pub(crate) struct Exchange {
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) id: RequestId,
+    /// When the head arrived, by the steady clock.
+    pub(super) started_ns: u64,
+    pub(super) method: Method,
+    /// The URI as the client sent it.
+    pub(super) uri: Uri,
+    pub(super) connection: Connection,
+    /// Whether a handler has begun to read the request's body.
+    pub(super) is_body_polled: AtomicBool,
+    /// Number of bytes that it has read.
+    pub(super) bytes_in: AtomicU64,
+    progress: Mutex<Progress>,
+}
+
+/// What becomes known about a request while it is handled.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) about: About,
+    /// Who is charged for the response. None until the request is authenticated.
+    pub(super) payer: Option<Payer>,
+    /// The S3 operation, while it runs.
+    pub(super) running: Option<(Arc<RequestContext>, &'static Route)>,
+    /// The records for the access logs of buckets, once the operation has ended.
+    pub(super) records: Option<Records>,
+    /// S3's code of the error.
+    pub(super) error: Option<&'static str>,
+    /// Why the request, or a part of it, was refused.
+    pub(super) denial: Option<Denial>,
+}
+
+impl Exchange {
+    pub(super) fn new(
+        gateway: Arc<Gateway>,
+        request: &Request,
+        mut connection: Connection,
+    ) -> Self {
+        let peer = connection.address;
+        if connection.is_trusted {
+            connection.is_secure |= came_by_https(request.headers());
+            connection.address = gateway.config.trusted_proxies.client_address(request.headers());
+        }
+        connection.sender =
+            Sender { address: connection.address.or(peer), is_console: connection.is_console };
+
+        Self {
+            id: gateway.request_id(),
+            gateway,
+            started_ns: wire::clock::steady_ns(),
+            method: request.method().clone(),
+            uri: request.uri().clone(),
+            connection,
+            is_body_polled: AtomicBool::new(false),
+            bytes_in: AtomicU64::new(0),
+            progress: Mutex::default(),
+        }
+    }
+
+    /// Returns the exchange of the request with these extensions.
+    pub(super) fn of(extensions: &Extensions) -> Arc<Self> {
+        extensions.get().cloned().expect("the outermost layer has added it")
+    }
+
+    pub(super) fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock()
+    }
+
+    /// Returns the name of the operation for metrics and logs.
+    pub(super) fn operation(&self) -> &'static str {
+        self.progress().about.operation.unwrap_or("None")
+    }
+
+    pub(super) fn elapsed_ns(&self) -> u64 {
+        wire::clock::steady_ns() - self.started_ns
+    }
+}

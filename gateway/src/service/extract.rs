@@ -1,0 +1,148 @@
+//! Extractors that parse and authenticate an S3 request.
+//!
+//! The checks have a fixed order. The target comes first, because a malformed path names no bucket.
+//! The signature is next. Errors about the operation come last, so that strangers learn nothing.
+//!
+//! Invariant: no extractor reads the body, so a client that waits for `100 Continue` gets these
+//! errors before it sends anything.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use auth::Payload;
+use axum::extract::{FromRequest, FromRequestParts, Request};
+use http::Version;
+use http::header::HOST;
+use http::request::Parts;
+
+use crate::access::authentication::{Caller, Signed, authenticate};
+use crate::access::gateway::Gateway;
+use crate::access::request::RequestContext;
+use crate::body::request_body::Source;
+use crate::limits::budget::{Grant, UNCHARGED_BYTES};
+use crate::limits::payer::Payer;
+use crate::protocol::arguments::Arguments;
+use crate::protocol::error::{S3Error, clip};
+use crate::protocol::head;
+use crate::protocol::query::Query;
+use crate::protocol::target::Target;
+use crate::routes::{self, Route, Scope};
+use crate::service::exchange::Exchange;
+
+/// The bucket, key and query of a request. axum's `Path` and `Query` decode by other rules than S3.
+struct Parsed {
+    target: Target,
+    query: Query,
+}
+
+impl FromRequestParts<Arc<Gateway>> for Parsed {
+    type Rejection = S3Error;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        gateway: &Arc<Gateway>,
+    ) -> Result<Self, S3Error> {
+        if parts.version == Version::HTTP_11 && !parts.headers.contains_key(HOST) {
+            return Err(S3Error::invalid_request("Missing required header for this request: Host"));
+        }
+
+        let target = Target::of(parts, &gateway.config.domains)?;
+        let exchange = Exchange::of(&parts.extensions);
+        let about = &mut exchange.progress().about;
+        about.bucket = target.bucket.as_deref().map(clip);
+        about.key = target.key.clone();
+
+        Ok(Self { target, query: Query::parse(parts.uri.query())? })
+    }
+}
+
+/// A request whose operation is known and whose signature, if it has one, is valid. The caller of
+/// an operation that the table marks `before_authentication` is anonymous.
+///
+/// It takes the URI and the headers out of the request, so later extractors do not see them.
+pub(super) struct Authenticated {
+    pub(super) exchange: Arc<Exchange>,
+    pub(super) context: Arc<RequestContext>,
+    pub(super) route: &'static Route,
+    _head_memory: Option<Grant>,
+}
+
+impl FromRequestParts<Arc<Gateway>> for Authenticated {
+    type Rejection = S3Error;
+
+    async fn from_request_parts(
+        parts: &mut Parts,
+        gateway: &Arc<Gateway>,
+    ) -> Result<Self, S3Error> {
+        let Parsed { target, query } = Parsed::from_request_parts(parts, gateway).await?;
+        let exchange = Exchange::of(&parts.extensions);
+        let connection = exchange.connection.clone();
+        let received_ms = wire::clock::now_ms();
+
+        // Find the operation, but keep an error back until the signature has been verified.
+        let found = head::with_query_headers(&parts.headers, &query).and_then(|merged_headers| {
+            let headers = merged_headers.as_ref().unwrap_or(&parts.headers);
+            Ok((routes::find(&parts.method, Scope::of(&target), &query, headers)?, merged_headers))
+        });
+        let caller = if found.as_ref().is_ok_and(|(route, _)| route.is_before_authentication) {
+            Caller::Anonymous(Payload::Unsigned)
+        } else {
+            let signed = Signed::Head(parts, &target);
+            authenticate(gateway, connection.sender, signed, received_ms).await?
+        };
+
+        // The caller pays for the connection and the head.
+        let mut progress = exchange.progress();
+        let payer = progress.payer.insert(connection.charge(&caller, parts.uri.path())?);
+        let head_memory = charge_head(gateway, payer, parts)?;
+
+        let (route, merged_headers) = found?;
+        let operation = &route.operation;
+        progress.about.operation = Some(operation.name);
+        progress.about.user = caller.identity().cloned();
+        drop(progress);
+
+        let headers = merged_headers.as_ref().unwrap_or(&parts.headers);
+        let arguments = Arguments::parse(operation.arguments, headers, &query, received_ms);
+        let head = take_head(parts);
+        let context = Arc::new(RequestContext {
+            received_ms,
+            merged_headers,
+            query,
+            arguments,
+            ..RequestContext::new(gateway.clone(), connection, operation, head, target, caller)
+        });
+        Ok(Self { exchange, context, route, _head_memory: head_memory })
+    }
+}
+
+/// The body has no limit here, because each operation has its own.
+impl<S: Sync> FromRequest<S> for Source {
+    type Rejection = Infallible;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, Infallible> {
+        Ok(Self::Body(request.into_body()))
+    }
+}
+
+/// Moves the head out of a request, which saves a copy of all headers. The extensions stay, because
+/// a context that held its `Exchange` would be part of a reference cycle.
+pub(super) fn take_head(parts: &mut Parts) -> Parts {
+    let (mut rest, ()) = Request::new(()).into_parts();
+    rest.extensions = std::mem::take(&mut parts.extensions);
+    std::mem::replace(parts, rest)
+}
+
+/// Charges for a head with many headers or a long query, which takes much more memory than its text
+/// once it is parsed.
+fn charge_head(gateway: &Gateway, payer: &Payer, parts: &Parts) -> Result<Option<Grant>, S3Error> {
+    /// The bytes that a header takes in the maps of a request, without its value.
+    const HEADER_BYTES: usize = 256;
+
+    let bytes = HEADER_BYTES * parts.headers.len() + 2 * parts.uri.query().map_or(0, str::len);
+    if bytes <= 2 * UNCHARGED_BYTES {
+        return Ok(None);
+    }
+    let grant = gateway.document_memory.try_reserve(payer, bytes, bytes);
+    grant.map(Some).ok_or_else(|| S3Error::slow_down("too many large requests are open"))
+}

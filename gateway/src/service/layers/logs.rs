@@ -1,0 +1,97 @@
+//! Adds each request to the operators' logs and to the access logs of its buckets.
+//!
+//! Invariant: an operation that has begun is logged even if its client disconnects. Otherwise
+//! anybody could hide a write by not waiting for the response.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use axum::body::HttpBody;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use futures_util::TryFutureExt;
+use http::StatusCode;
+use tower::service_fn;
+
+use crate::logs::activity::Answered;
+use crate::protocol::response;
+use crate::service::bucket_records;
+use crate::service::exchange::Exchange;
+use crate::service::layers::HttpService;
+
+pub(crate) fn layer(inner: impl HttpService) -> impl HttpService {
+    service_fn(move |request: Request| {
+        let guard = LogGuard(Exchange::of(request.extensions()));
+
+        inner.handle(request).map_ok(move |mut response| {
+            guard.log(&mut response);
+            response
+        })
+    })
+}
+
+/// Logs a request when it has a response, or else when it is cancelled.
+struct LogGuard(Arc<Exchange>);
+
+impl LogGuard {
+    fn log(&self, response: &mut Response) {
+        let exchange = &self.0;
+        let Exchange { gateway, connection, method, .. } = exchange.as_ref();
+        // This leaves nothing for `drop` to log.
+        let progress = std::mem::take(&mut *exchange.progress());
+        let status = response.status();
+        let answered = Answered {
+            id: exchange.id,
+            method: method.clone(),
+            about: progress.about,
+            address: connection.address,
+            is_for_page: connection.is_console && method.is_safe() && !status.is_server_error(),
+            answered_ms: wire::clock::now_ms(),
+            took_us: exchange.elapsed_ns() / 1000,
+            status,
+            error: progress.error,
+            denial: progress.denial,
+            bytes_in: exchange.bytes_in.load(Ordering::Relaxed),
+            bytes_out: response.body().size_hint().exact().unwrap_or_default(),
+        };
+
+        let records = progress.records.or_else(|| {
+            let (context, route) = progress.running?;
+            Some(bucket_records::collect(
+                &context,
+                || route.log_name(),
+                &Ok(response::empty(status)),
+            ))
+        });
+        if let Some(records) = records {
+            let had_body = answered.bytes_in > 0;
+            bucket_records::log(
+                gateway,
+                response.body_mut(),
+                records,
+                exchange.id,
+                exchange.started_ns,
+                had_body,
+            );
+        }
+
+        if let Some(log) = &gateway.config.access_log {
+            log.add(&answered.to_wire());
+        }
+        gateway.memory.add(answered);
+    }
+}
+
+impl Drop for LogGuard {
+    fn drop(&mut self) {
+        let progress = self.0.progress();
+        let is_unlogged = progress.running.is_some() || progress.records.is_some();
+        drop(progress);
+
+        if is_unlogged {
+            // HTTP has no status for this, so the logs get that of nginx.
+            let status = StatusCode::from_u16(499).expect("it has three digits");
+            self.log(&mut status.into_response());
+        }
+    }
+}

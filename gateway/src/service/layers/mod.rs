@@ -1,0 +1,42 @@
+//! The tower layers that all requests pass. `service::new` shows their order.
+//!
+//! A layer that has to wait for something is an `async fn` for `axum::middleware::from_fn`. The
+//! others are functions from a service to a service, which need no allocation per request.
+
+pub(super) mod cors;
+pub(super) mod errors;
+pub(super) mod host;
+pub(super) mod logs;
+pub(super) mod metrics;
+pub(super) mod request_body;
+pub(super) mod request_id;
+pub(super) mod response_limit;
+
+use std::convert::Infallible;
+
+use axum::extract::Request;
+use axum::response::Response;
+use tower::Service;
+
+/// A tower service that answers every request, is always ready, and is cheap to clone.
+pub(crate) trait HttpService:
+    Service<Request, Response = Response, Error = Infallible, Future: Send + 'static>
+    + Clone
+    + Send
+    + Sync
+    + 'static
+{
+    /// Calls the service. Unlike `oneshot`, the future needs no room for the request.
+    fn handle(&self, request: Request) -> Self::Future {
+        self.clone().call(request)
+    }
+}
+
+impl<S> HttpService for S where
+    S: Service<Request, Response = Response, Error = Infallible, Future: Send + 'static>
+        + Clone
+        + Send
+        + Sync
+        + 'static
+{
+}

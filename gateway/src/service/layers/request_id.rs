@@ -1,0 +1,34 @@
+//! Gives each request its id, its [`Exchange`] and a tracing span, and adds the id to the response.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use futures_util::TryFutureExt;
+use tower::service_fn;
+use tracing::Instrument;
+
+use crate::access::gateway::Gateway;
+use crate::access::request::Connection;
+use crate::protocol::response;
+use crate::service::exchange::Exchange;
+use crate::service::layers::HttpService;
+
+pub(crate) fn layer(gateway: Arc<Gateway>, inner: impl HttpService) -> impl HttpService {
+    service_fn(move |mut request: Request| {
+        let connection = request.extensions_mut().remove::<Connection>().unwrap_or_default();
+        let exchange = Arc::new(Exchange::new(gateway.clone(), &request, connection));
+        let id = exchange.id;
+        request.extensions_mut().insert(exchange);
+
+        let span = tracing::debug_span!(
+            "request",
+            request_id = id.as_str(),
+            method = %request.method(),
+            path = request.uri().path(),
+        );
+        inner.handle(request).instrument(span).map_ok(move |mut response| {
+            response::stamp(response.headers_mut(), id);
+            response
+        })
+    })
+}

@@ -1,0 +1,144 @@
+//! The router of the S3 API, and what all operations do before and after their handler.
+//!
+//! The path alone does not identify an operation: `POST /` is a call to STS or the upload of a
+//! form, depending on the host. So the extractor finds the operation in the table of `routes`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use axum::Router;
+use axum::routing::any;
+use http::StatusCode;
+
+use crate::access::authentication::Caller;
+use crate::access::gateway::Gateway;
+use crate::access::request::RequestContext;
+use crate::body::request_body::Source;
+use crate::protocol::error::{S3Error, clip};
+use crate::protocol::headers;
+use crate::protocol::response::{self, Outcome, X_AMZ_BUCKET_REGION};
+use crate::routes::{Route, Scope};
+use crate::service::bucket_records;
+use crate::service::extract::Authenticated;
+use crate::service::reply::Reply;
+
+pub(super) fn router() -> Router<Arc<Gateway>> {
+    Router::new()
+        .route("/minio/health/live", any(health_check))
+        .route("/minio/health/ready", any(health_check))
+        .route("/minio/health/cluster", any(health_check))
+        .fallback(operation)
+}
+
+/// Performs the operation that a request asks for, and records it for the logs.
+async fn operation(request: Authenticated, body: Source) -> Result<Reply, S3Error> {
+    let Authenticated { exchange, context, route, .. } = &request;
+
+    exchange.progress().running = Some((context.clone(), route));
+    let mut outcome = perform(route, context, body).await;
+    let mut progress = exchange.progress();
+    progress.running = None;
+
+    context.found(|findings| {
+        if let (Some(grant), Ok(response)) = (findings.document.take(), &mut outcome) {
+            response.extensions_mut().insert(grant);
+        }
+        if let Some((user, _)) = &findings.form_user {
+            progress.about.user = Some(user.clone());
+        }
+    });
+    progress.records = Some(bucket_records::collect(context, || route.log_name(), &outcome));
+
+    outcome.map(Reply).map_err(|error| error.refusing(context.caller.identity()))
+}
+
+/// Answers MinIO's health checks, which its clients and many compose files make without signing
+/// them. The same paths can also name objects, and these take precedence.
+async fn health_check(request: Authenticated, body: Source) -> Result<Reply, S3Error> {
+    let context = &request.context;
+    let is_check = context.bucket_text() == "minio"
+        && matches!(context.caller, Caller::Anonymous(_))
+        && context.parts.method.is_safe();
+
+    match operation(request, body).await {
+        // OM has just said that there is no such bucket, so it works.
+        Err(error) if is_check && error.code == "NoSuchBucket" => {
+            Ok(Reply(response::empty(StatusCode::OK)))
+        }
+        result => result,
+    }
+}
+
+/// Checks permission and the headers, then runs the handler.
+async fn perform(route: &Route, context: &Arc<RequestContext>, body: Source) -> Outcome {
+    if !route.is_before_authentication {
+        let refused = context.authorize_early().await;
+        refused.or_else(|refusal| with_region(Err(refusal), context).map(drop))?;
+    }
+
+    headers::refuse_unbuilt(context.headers())?;
+    headers::refuse_undecodable(context.headers(), context.caller.payload().is_chunked())?;
+
+    let outcome =
+        (route.handler)(context, body).await.map_err(|refusal| with_subject(refusal, context));
+    let outcome = with_witness(outcome, context);
+    if route.scope == Scope::Bucket {
+        return with_region(outcome, context);
+    }
+    outcome
+}
+
+/// Adds the witness header for tests, if it is configured. Errors have it too, if OM's answer
+/// contained an index.
+fn with_witness(outcome: Outcome, context: &RequestContext) -> Outcome {
+    const HEADER: &str = "x-ferrozone-witness";
+    const VERSION_HEADER: &str = "x-ferrozone-version";
+    let index = context.witness.load(Ordering::Acquire);
+    if !context.gateway.config.witness || index == 0 {
+        return outcome;
+    }
+    match outcome {
+        Ok(mut response) => {
+            let name = http::HeaderName::from_static(HEADER);
+            response::set(response.headers_mut(), name, &index.to_string());
+            let version = context.version_witness.load(Ordering::Acquire);
+            if version > 0 {
+                let name = http::HeaderName::from_static(VERSION_HEADER);
+                response::set(response.headers_mut(), name, &version.to_string());
+            }
+            Ok(response)
+        }
+        Err(refusal) => Err(refusal.with_header(HEADER, index.to_string())),
+    }
+}
+
+/// Adds the header from which clients learn a bucket's region. Errors have it too.
+fn with_region(outcome: Outcome, context: &RequestContext) -> Outcome {
+    let region = context.gateway.config.region.as_str();
+    match outcome {
+        Ok(mut response) => {
+            response::set(response.headers_mut(), X_AMZ_BUCKET_REGION, region);
+            Ok(response)
+        }
+        Err(refusal) => Err(refusal.with_header("x-amz-bucket-region", region)),
+    }
+}
+
+/// Adds the name of the bucket, key or upload to an error from OM, because OM does not repeat the
+/// names in its answer.
+fn with_subject(refusal: S3Error, context: &RequestContext) -> S3Error {
+    let (name, value) = match refusal.code {
+        "NoSuchBucket" => ("BucketName", context.target.bucket.clone()),
+        "NoSuchKey" => ("Key", context.target.key.as_ref().map(|key| key.as_str().to_owned())),
+        "NoSuchUpload" | "InvalidPart" | "InvalidPartOrder" => {
+            ("UploadId", context.query.get("uploadId").map(clip))
+        }
+        _ => return refusal,
+    };
+    match value {
+        Some(value) if !refusal.details.iter().any(|(known, _)| *known == name) => {
+            refusal.with(name, value)
+        }
+        _ => refusal,
+    }
+}

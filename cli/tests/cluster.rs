@@ -8,7 +8,26 @@ mod support;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use support::{Cluster, Said, ferrozone, free_hosts, wait_until};
+use harness::{Cluster, Output, free_hosts};
+use support::{program, wait_until};
+
+/// Makes the files of a cluster and returns it with the names of its nodes. Each node has its own
+/// address, so that names read like those of hosts. `arguments` are added to `cluster init`.
+fn init_cluster(nodes: usize, arguments: &[&str]) -> (Cluster, Vec<String>) {
+    let hosts = free_hosts(nodes);
+    let list = hosts.join(",");
+    let arguments = [&["--hosts", &list], arguments].concat();
+    (Cluster::init(program(), tempfile::tempdir().unwrap(), &arguments).unwrap(), hosts)
+}
+
+fn start_all(cluster: &mut Cluster, hosts: &[String]) {
+    for host in hosts {
+        cluster.start(host).unwrap();
+    }
+    for host in hosts {
+        cluster.wait_started(host).unwrap();
+    }
+}
 
 /// Replaces `from` in a file, which must contain it.
 fn edit(file: &Path, from: &str, to: &str) {
@@ -28,19 +47,19 @@ fn members(cluster: &Cluster, node: &str, service: &str) -> Vec<(String, String)
 
 #[test]
 fn lost_meta_node_is_replaced_by_two_commands() {
-    let mut cluster = Cluster::make(3, &[]);
-    cluster.start_all();
-    let [first, second, lost] = [0, 1, 2].map(|index| cluster.hosts[index].clone());
+    let (mut cluster, hosts) = init_cluster(3, &[]);
+    start_all(&mut cluster, &hosts);
+    let [first, second, lost] = [0, 1, 2].map(|index| hosts[index].clone());
     wait_until("three datanodes", || {
         let list = cluster.run(&first, "admin datanode list").out;
         (list.matches(" live ").count() == 3).then_some(())
     });
-    std::fs::write(cluster.dir.path().join("file"), vec![1; 1 << 20]).unwrap();
+    std::fs::write(cluster.directory().join("file"), vec![1; 1 << 20]).unwrap();
     cluster.run(&first, "sh bucket create /s3v/photos").good();
     cluster.run(&first, "sh key put /s3v/photos/a file").good();
     let located = cluster.run(&first, "admin where s3://photos/a").good();
     // There are only two if the container was opened before the third datanode had registered.
-    assert!(cluster.hosts.iter().filter(|host| located.contains(*host)).count() >= 2, "{located}");
+    assert!(hosts.iter().filter(|host| located.contains(*host)).count() >= 2, "{located}");
 
     let error = cluster.run(&first, &format!("admin om remove-peer {lost}")).refused(3);
     assert!(error.contains("survive 0 failures, not 1"), "{error}");
@@ -55,8 +74,8 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     let error =
         cluster.run(&first, &format!("admin om add-peer {}", of_first.display())).refused(1);
     assert!(error.contains("one of the first voters"), "{error}");
-    let other = Cluster::make(1, &[]);
-    let of_other = other.file(&other.hosts[0], "node.toml");
+    let (other, other_hosts) = init_cluster(1, &[]);
+    let of_other = other.file(&other_hosts[0], "node.toml");
     let error =
         cluster.run(&first, &format!("admin om add-peer {}", of_other.display())).refused(1);
     assert!(error.contains("is of cluster"), "{error}");
@@ -64,18 +83,18 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     cluster.kill(&lost);
     std::fs::remove_dir_all(cluster.file(&lost, "data")).unwrap();
     // It has voted before, so it refuses to start without its data.
-    let server = cluster.start(&lost);
-    let code = wait_until("the refusal", || server.ended());
-    assert_eq!(code, 78, "{}", server.said());
+    let server = cluster.start(&lost).unwrap();
+    let code = wait_until("the refusal", || server.exit_code());
+    assert_eq!(code, 78, "{}", server.read_log());
     cluster.kill(&lost);
     let add = format!(
         "cluster add-node --from cluster --host {lost} --name new --roles \
          om,scm,datanode,gateway,admin"
     );
     let words: Vec<&str> = add.split(' ').collect();
-    let told = Said::of(ferrozone().current_dir(cluster.dir.path()).args(words)).good();
+    let told = Output::of(program().command().current_dir(cluster.directory()).args(words)).good();
     assert!(told.contains("raft id 4") && told.contains("replace-node"), "{told}");
-    cluster.start("new");
+    cluster.start("new").unwrap();
     let told = cluster.run(&first, &format!("admin replace-node {lost} cluster/new/node.toml"));
     let progress = told.err.clone();
     told.good();
@@ -89,7 +108,7 @@ fn lost_meta_node_is_replaced_by_two_commands() {
     }
     // Repeated, the command finds that all is done.
     cluster.run(&first, &format!("admin replace-node {lost} cluster/new/node.toml")).good();
-    cluster.wait_ready("new");
+    cluster.wait_started("new").unwrap();
     wait_until("the wiped datanode is dead", || {
         cluster.run(&first, "admin datanode list").good().contains("DEAD").then_some(())
     });
@@ -116,19 +135,19 @@ fn lost_meta_node_is_replaced_by_two_commands() {
          {first},{second}"
     );
     let words: Vec<&str> = add.split(' ').collect();
-    Said::of(ferrozone().current_dir(cluster.dir.path()).args(words)).good();
+    Output::of(program().command().current_dir(cluster.directory()).args(words)).good();
     let config = std::fs::read_to_string(cluster.file(&fresh, "node.toml")).unwrap();
     assert!(config.contains("[[meta]]\nname = \"new\"") && !config.contains(&second), "{config}");
-    cluster.start(&fresh);
-    cluster.wait_ready(&fresh);
+    cluster.start(&fresh).unwrap();
+    cluster.wait_started(&fresh).unwrap();
     let list = cluster.run("new", "admin datanode list").good();
     assert!(list.lines().any(|line| line.contains(&fresh) && line.contains(" live ")), "{list}");
 }
 
 #[test]
 fn operators_port_speaks_https_by_the_clusters_certificates() {
-    let mut cluster = Cluster::make(1, &["--tls", "true"]);
-    let node = cluster.hosts[0].clone();
+    let (mut cluster, hosts) = init_cluster(1, &["--tls", "true"]);
+    let node = hosts[0].clone();
     for (name, mode) in [
         ("node.key", 0o600),
         ("cluster.json", 0o600),
@@ -152,7 +171,7 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
         "[s3]\n",
         "[s3]\ncertificate = \"node.pem\"\nkey = \"node.key\"\n",
     );
-    cluster.start_all();
+    start_all(&mut cluster, &hosts);
     let url = format!("https://{node}:9001");
     let endpoints = std::fs::read_to_string(cluster.file(&node, "data/endpoints.json")).unwrap();
     assert!(endpoints.contains(&url), "{endpoints}");
@@ -160,31 +179,31 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
     // The address alone is enough, because the authority lies beside the cluster's file. Another
     // authority is refused.
     let by_address = |ca: Option<&Path>| {
-        let mut command = ferrozone();
+        let mut command = program().command();
         command
             .args(["admin", "status", "--admin", &url, "--cluster-file"])
             .arg(cluster.file(&node, "cluster.json"));
         ca.map(|ca| command.arg("--ca").arg(ca));
-        Said::of(&mut command)
+        Output::of(&mut command)
     };
     by_address(None).good();
-    let other = Cluster::make(1, &[]);
-    let stranger = other.file(&other.hosts[0], "ca.pem");
+    let (other, other_hosts) = init_cluster(1, &[]);
+    let stranger = other.file(&other_hosts[0], "ca.pem");
     let error = by_address(Some(&stranger)).refused(6);
     assert!(error.contains("certificate"), "{error}");
 
     // S3 speaks HTTPS as well.
     assert!(endpoints.contains(&format!("https://{node}:9000")), "{endpoints}");
-    std::fs::write(cluster.dir.path().join("file"), vec![1; 1 << 20]).unwrap();
+    std::fs::write(cluster.directory().join("file"), vec![1; 1 << 20]).unwrap();
     cluster.run(&node, "sh bucket create /s3v/photos").good();
     cluster.run(&node, "sh key put /s3v/photos/a file").good();
     cluster.run(&node, "sh key get /s3v/photos/a copy").good();
-    assert_eq!(std::fs::read(cluster.dir.path().join("copy")).unwrap(), vec![1; 1 << 20]);
+    assert_eq!(std::fs::read(cluster.directory().join("copy")).unwrap(), vec![1; 1 << 20]);
     let line = format!("sh key info /s3v/photos/a --ca {}", stranger.display());
     let error = cluster.run(&node, &line).refused(1);
     assert!(error.contains("is checked by") && error.contains("--ca PEM"), "{error}");
     // `env` finds the credentials, which lie beside the configuration.
-    let env = Said::of(ferrozone().arg("env").arg(cluster.file(&node, "data"))).good();
+    let env = Output::of(program().command().arg("env").arg(cluster.file(&node, "data"))).good();
     assert!(
         env.contains(&format!("https://{node}:9000")) && env.contains("AWS_SECRET_ACCESS_KEY="),
         "{env}"
@@ -193,25 +212,25 @@ fn operators_port_speaks_https_by_the_clusters_certificates() {
 
 #[test]
 fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
-    let mut cluster = Cluster::make(1, &["--datanodes", &free_hosts(1)[0]]);
-    let node = cluster.hosts[0].clone();
-    let nodes = std::fs::read_to_string(cluster.dir.path().join("cluster/ca/nodes.json")).unwrap();
+    let (mut cluster, hosts) = init_cluster(1, &["--datanodes", &free_hosts(1)[0]]);
+    let node = hosts[0].clone();
+    let nodes = std::fs::read_to_string(cluster.directory().join("cluster/ca/nodes.json")).unwrap();
     let nodes: serde_json::Value = serde_json::from_str(&nodes).unwrap();
     let datanode = nodes["nodes"][1][0].as_str().unwrap().to_owned();
-    cluster.start_all();
+    start_all(&mut cluster, &hosts);
 
     // A copy of a running node's directory is refused, because another process holds its place.
-    let copy = cluster.dir.path().join("cluster/copy");
+    let copy = cluster.directory().join("cluster/copy");
     std::fs::create_dir(&copy).unwrap();
     for name in ["node.toml", "cluster.json", "credentials.json", "ca.pem", "node.pem", "node.key"]
     {
         std::fs::copy(cluster.file(&node, name), copy.join(name)).unwrap();
     }
     let refused = |cluster: &mut Cluster, node: &str| {
-        let server = cluster.start(node);
-        let code = wait_until("the refusal", || server.ended());
-        assert_eq!(code, 78, "{}", server.said());
-        let said = server.said();
+        let server = cluster.start(node).unwrap();
+        let code = wait_until("the refusal", || server.exit_code());
+        assert_eq!(code, 78, "{}", server.read_log());
+        let said = server.read_log();
         cluster.kill(node);
         said
     };
@@ -232,10 +251,10 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
     );
 
     // The key file is that of another cluster.
-    let other = Cluster::make(1, &[]);
+    let (other, other_hosts) = init_cluster(1, &[]);
     let own = std::fs::read(cluster.file(&datanode, "cluster.json")).unwrap();
     std::fs::copy(
-        other.file(&other.hosts[0], "cluster.json"),
+        other.file(&other_hosts[0], "cluster.json"),
         cluster.file(&datanode, "cluster.json"),
     )
     .unwrap();
@@ -246,7 +265,7 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
     let before = std::fs::read_to_string(&config).unwrap();
     let id_line = before.lines().find(|line| line.starts_with("id = ")).unwrap().to_owned();
     edit(&config, &id_line, "");
-    let log = cluster.start(&datanode).log.clone();
+    let log = cluster.start(&datanode).unwrap().log.clone();
     wait_until("a refusal at the first contact", || {
         let said = std::fs::read_to_string(&log).unwrap();
         let is_refused = said.contains("does the configuration name nodes of two clusters?");
@@ -262,7 +281,7 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
 
     // Nothing answers at the address of the peer. The log must name that address.
     edit(&config, &format!("address = \"{node}:9002\""), "address = \"127.0.0.1:1\"");
-    let log = cluster.start(&datanode).log.clone();
+    let log = cluster.start(&datanode).unwrap().log.clone();
     let waits = wait_until("a node that waits", || {
         let said = std::fs::read_to_string(&log).unwrap();
         said.contains("127.0.0.1:1").then_some(said)
@@ -272,10 +291,10 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
 
     // If a datanode's disks are copied, the datanode that already runs stays in the cluster.
     std::fs::write(&config, &before).unwrap();
-    cluster.start(&datanode);
-    cluster.wait_ready(&datanode);
+    cluster.start(&datanode).unwrap();
+    cluster.wait_started(&datanode).unwrap();
     let twin = free_hosts(1).remove(0);
-    let twin_dir = cluster.dir.path().join("cluster/twin");
+    let twin_dir = cluster.directory().join("cluster/twin");
     let copied = std::process::Command::new("cp")
         .arg("-r")
         .arg(cluster.file(&datanode, ""))
@@ -284,7 +303,7 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
     assert!(copied.unwrap().success());
     edit(&twin_dir.join("node.toml"), &datanode, &twin);
     let _ = std::fs::remove_file(twin_dir.join("data/endpoints.json"));
-    let log = cluster.start("twin").log.clone();
+    let log = cluster.start("twin").unwrap().log.clone();
     wait_until("the twin's refusal", || {
         let said = std::fs::read_to_string(&log).unwrap();
         said.contains("if disks were copied, wipe the copy").then_some(())
@@ -295,13 +314,13 @@ fn mistakes_in_a_configuration_are_refused_with_what_to_do() {
 
 #[test]
 fn meta_node_from_a_copied_directory_is_refused_beside_the_first() {
-    let mut cluster = Cluster::make(3, &[]);
-    cluster.start_all();
-    let [first, original] = [0, 1].map(|index| cluster.hosts[index].clone());
+    let (mut cluster, hosts) = init_cluster(3, &[]);
+    start_all(&mut cluster, &hosts);
+    let [first, original] = [0, 1].map(|index| hosts[index].clone());
     cluster.run(&first, "sh bucket create /s3v/photos").good();
     // The copy has another name and address, like a machine restored from a backup.
     let twin = free_hosts(1).remove(0);
-    let twin_dir = cluster.dir.path().join("cluster/twin");
+    let twin_dir = cluster.directory().join("cluster/twin");
     let copied = std::process::Command::new("cp")
         .arg("-r")
         .arg(cluster.file(&original, ""))
@@ -310,14 +329,14 @@ fn meta_node_from_a_copied_directory_is_refused_beside_the_first() {
     assert!(copied.unwrap().success());
     edit(&twin_dir.join("node.toml"), &original, &twin);
     let _ = std::fs::remove_file(twin_dir.join("data/endpoints.json"));
-    let server = cluster.start("twin");
-    assert_eq!(wait_until("its end", || server.ended()), 78);
-    let said = server.said();
+    let server = cluster.start("twin").unwrap();
+    assert_eq!(wait_until("its end", || server.exit_code()), 78);
+    let said = server.read_log();
     assert!(said.contains("already runs") && said.contains(&original), "{said}");
     // The first node is unharmed and restarts at once.
     cluster.kill(&original);
     std::fs::remove_file(cluster.file(&original, "data/endpoints.json")).unwrap();
-    cluster.start(&original);
-    cluster.wait_ready(&original);
+    cluster.start(&original).unwrap();
+    cluster.wait_started(&original).unwrap();
     cluster.run(&original, "sh bucket create /s3v/more").good();
 }

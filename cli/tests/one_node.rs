@@ -5,7 +5,12 @@
 
 mod support;
 
-use support::{Said, Sole, ferrozone, wait_until};
+use harness::{Output, Server};
+use support::{program, wait_until};
+
+fn start_server() -> Server {
+    Server::start(&program(), tempfile::tempdir().unwrap(), None).unwrap()
+}
 
 /// Replaces numbers, sizes, ages and ids by `#`, and runs of blanks by one, so that the text is the
 /// same in every run.
@@ -25,8 +30,8 @@ fn stable(text: &str) -> String {
 
 #[test]
 fn every_noun_answers_with_a_table_and_with_json() {
-    let server = Sole::start();
-    std::fs::write(server.dir.path().join("file"), vec![7; 3 << 20]).unwrap();
+    let server = start_server();
+    std::fs::write(server.directory().join("file"), vec![7; 3 << 20]).unwrap();
     server.run("sh bucket create /s3v/photos").good();
     server.run("sh key put /s3v/photos/a/b file").good();
 
@@ -76,11 +81,11 @@ fn every_noun_answers_with_a_table_and_with_json() {
     assert_eq!(located["blocks"][0]["replicas"][0]["node"], "node1");
     assert_eq!(located["blocks"][0]["health"][0], "healthy");
 
-    let unrelated = server.dir.path().join("copy.part");
+    let unrelated = server.directory().join("copy.part");
     std::fs::write(&unrelated, "the user's").unwrap();
     server.run("sh key get /s3v/photos/a/b copy").good();
     assert_eq!(std::fs::read(&unrelated).unwrap(), b"the user's");
-    assert_eq!(std::fs::read(server.dir.path().join("copy")).unwrap(), vec![7; 3 << 20]);
+    assert_eq!(std::fs::read(server.directory().join("copy")).unwrap(), vec![7; 3 << 20]);
     server.run("admin container close 1").good();
     wait_until("a sealed container", || {
         let shown = server.run("admin container show 1").good();
@@ -97,9 +102,9 @@ fn every_noun_answers_with_a_table_and_with_json() {
 
 #[test]
 fn namespace_has_owners_bounds_and_links() {
-    let server = Sole::start();
-    std::fs::write(server.dir.path().join("small"), "x").unwrap();
-    std::fs::write(server.dir.path().join("large"), vec![0; 2 << 20]).unwrap();
+    let server = start_server();
+    std::fs::write(server.directory().join("small"), "x").unwrap();
+    std::fs::write(server.directory().join("large"), vec![0; 2 << 20]).unwrap();
     server.run("sh volume create /sales --user ann --space-quota 1GiB --namespace-quota 1").good();
     let volume = server.run("sh volume info sales").good();
     assert!(
@@ -152,8 +157,8 @@ fn namespace_has_owners_bounds_and_links() {
 
 #[test]
 fn what_would_lose_data_is_refused_and_says_what() {
-    let server = Sole::start();
-    std::fs::write(server.dir.path().join("file"), "x").unwrap();
+    let server = start_server();
+    std::fs::write(server.directory().join("file"), "x").unwrap();
     server.run("sh bucket create /s3v/photos").good();
     server.run("sh key put /s3v/photos/only-here file").good();
     let error = server.run("admin datanode decommission node1").refused(3);
@@ -185,23 +190,23 @@ fn what_would_lose_data_is_refused_and_says_what() {
 
 #[test]
 fn a_missing_cluster_file_is_written_anew_for_the_data_that_is_there() {
-    let server = Sole::start();
+    let server = start_server();
     assert!(
-        !server.server.said().contains("clock"),
+        !server.process.read_log().contains("clock"),
         "there are no peers: {}",
-        server.server.said()
+        server.process.read_log()
     );
-    std::fs::write(server.dir.path().join("file"), "kept").unwrap();
+    std::fs::write(server.directory().join("file"), "kept").unwrap();
     server.run("sh bucket create /s3v/photos").good();
     server.run("sh key put /s3v/photos/a file").good();
     let id = |data: &std::path::Path| {
         let text = std::fs::read_to_string(data.join("cluster.json")).unwrap();
         serde_json::from_str::<serde_json::Value>(&text).unwrap()["id"].clone()
     };
-    let before = id(&server.dir.path().join("data"));
+    let before = id(&server.directory().join("data"));
     let server =
-        server.start_again(|data| std::fs::remove_file(data.join("cluster.json")).unwrap());
-    let data = server.dir.path().join("data");
+        server.restart(|data| std::fs::remove_file(data.join("cluster.json")).unwrap()).unwrap();
+    let data = server.directory().join("data");
     assert_eq!(id(&data), before);
     assert_eq!(server.run("sh key cat /s3v/photos/a").good(), "kept");
 
@@ -216,15 +221,16 @@ fn a_missing_cluster_file_is_written_anew_for_the_data_that_is_there() {
     std::fs::write(other.path().join("cluster.json"), foreign).unwrap();
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
     std::fs::set_permissions(other.path().join("cluster.json"), private).unwrap();
-    let error = Said::of(ferrozone().arg("server").arg(other.path()).args(address)).refused(78);
+    let error =
+        Output::of(program().command().arg("server").arg(other.path()).args(address)).refused(78);
     assert!(error.contains("cluster.json away and start again"), "{error}");
 }
 
 #[test]
 fn who_is_not_let_in_or_finds_nobody_can_tell_by_the_exit_code() {
-    let server = Sole::start();
-    let other = server.dir.path().join("other.json");
-    let identity = std::fs::read_to_string(server.dir.path().join("data/cluster.json")).unwrap();
+    let server = start_server();
+    let other = server.directory().join("other.json");
+    let identity = std::fs::read_to_string(server.directory().join("data/cluster.json")).unwrap();
     let id = serde_json::from_str::<serde_json::Value>(&identity).unwrap()["id"]
         .as_str()
         .unwrap()
@@ -246,7 +252,8 @@ fn who_is_not_let_in_or_finds_nobody_can_tell_by_the_exit_code() {
     let error = server.run(&format!("admin status --admin http://{address}")).refused(6);
     assert!(error.contains(&format!("no answer from http://{address}")), "{error}");
     let error =
-        Said::of(ferrozone().current_dir(server.dir.path()).args(["admin", "status"])).refused(1);
+        Output::of(program().command().current_dir(server.directory()).args(["admin", "status"]))
+            .refused(1);
     assert!(error.contains("--config node.toml"), "{error}");
     let error = server.run("admin status --admin ftp://x").refused(1);
     assert!(error.contains("http://HOST:PORT"), "{error}");

@@ -1,17 +1,22 @@
-//! Runs the checks that `ci` makes before the tests: format, tidy and Clippy.
+//! Runs the checks that `ci` makes before the tests: format, ruff, tidy and Clippy.
 //!
-//! A full run also checks the documentation of the code, and that the console's page is built from
-//! its sources.
+//! A full run also checks the documentation of the code, the licences of dependencies, and that the
+//! console's page is built from its sources.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use xtask::process;
+use xtask::venv::Venv;
+use xtask::workspace::Workspace;
 
-use crate::process;
 use crate::stages::Stages;
 use crate::tidy;
-use crate::workspace::Workspace;
+
+/// The formatter and linter of Python. It is pinned because versions format differently.
+const RUFF: &str = "ruff==0.17.8";
+const CARGO_DENY_VERSION: &str = "0.19.0";
 
 /// Runs the checks. Each one counts as a passed or failed test.
 pub(crate) fn run(workspace: &Workspace, is_full: bool, stages: &mut Stages) {
@@ -20,6 +25,7 @@ pub(crate) fn run(workspace: &Workspace, is_full: bool, stages: &mut Stages) {
     };
 
     stages.check("format", || cargo(&["fmt", "--all", "--check"]));
+    stages.check("ruff", || python_is_clean(workspace));
     stages.check("tidy", || {
         let findings = tidy::check(workspace)?;
         tidy::report(&findings);
@@ -37,21 +43,47 @@ pub(crate) fn run(workspace: &Workspace, is_full: bool, stages: &mut Stages) {
     });
     stages.check("examples in comments", || cargo(&["test", "--workspace", "--doc", "--quiet"]));
     stages.check("the console's page", || console_is_built(workspace));
-
-    // cargo-deny is optional, because it reads an advisory database from the network.
-    if workspace
-        .cargo()
-        .args(["deny", "--version"])
-        .output()
-        .is_ok_and(|output| output.status.success())
-    {
-        stages.check("cargo deny", || cargo(&["deny", "check"]));
-    } else {
-        eprintln!("== cargo deny is left out, because it is not installed");
-    }
+    stages.check("cargo-deny", || dependencies_are_allowed(workspace));
 }
 
-/// Builds the console's page again and compares it with the committed one.
+/// Checks the format and the lints of all Python files.
+fn python_is_clean(workspace: &Workspace) -> Result<bool> {
+    let program = Venv::ready(workspace, &[], &[RUFF])?.bin().join("ruff");
+    let ruff = |words: &[&str]| {
+        process::succeeds(Command::new(&program).args(words).current_dir(workspace.root()))
+    };
+
+    let is_formatted = ruff(&["format", "--check"])?;
+    Ok(ruff(&["check"])? && is_formatted)
+}
+
+/// Checks licences, bans and sources against deny.toml. Advisories appear without any change here,
+/// so a scheduled workflow checks those.
+fn dependencies_are_allowed(workspace: &Workspace) -> Result<bool> {
+    let mut command = Command::new(cargo_deny(workspace)?);
+    command.args(["--locked", "check", "licenses", "bans", "sources"]);
+    process::succeeds(command.current_dir(workspace.root()))
+}
+
+/// Returns the cargo-deny in `PATH`, or installs one from conda-forge below the target directory.
+fn cargo_deny(workspace: &Workspace) -> Result<PathBuf> {
+    if Command::new("cargo-deny").arg("--version").output().is_ok() {
+        return Ok("cargo-deny".into());
+    }
+
+    let prefix = workspace.target(&format!("cargo-deny-{CARGO_DENY_VERSION}"));
+    let program = prefix.join("bin/cargo-deny");
+    if !program.exists() {
+        let mut install = Command::new("micromamba");
+        install.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
+        install.arg(prefix).arg(format!("cargo-deny={CARGO_DENY_VERSION}"));
+        process::run(&mut install)
+            .context("install cargo-deny; without micromamba, run `cargo install cargo-deny`")?;
+    }
+    Ok(program)
+}
+
+/// Checks the format of the console's page, builds it again and compares it with the committed one.
 fn console_is_built(workspace: &Workspace) -> Result<bool> {
     let web = workspace.path("admin/console/web");
     let npm = |arguments: &[&str]| {
@@ -66,6 +98,7 @@ fn console_is_built(workspace: &Workspace) -> Result<bool> {
     let mut build = npm(&["run", "build", "--", "--emptyOutDir", "--outDir"]);
     build.arg(&fresh);
     if !process::succeeds(&mut npm(&["ci", "--no-audit", "--no-fund"]))?
+        || !process::succeeds(&mut npm(&["run", "check"]))?
         || !process::succeeds(&mut build)?
     {
         return Ok(false);

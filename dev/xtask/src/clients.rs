@@ -6,12 +6,12 @@
 //! manager is missing.
 
 use anyhow::Result;
+use xtask::counts::Counts;
+use xtask::venv::Venv;
+use xtask::workspace::{Profile, Workspace};
 
 use crate::ClientsArguments;
-use crate::counts::Counts;
 use crate::test;
-use crate::venv::Venv;
-use crate::workspace::{Profile, Workspace};
 
 /// Runs the tests, one after another, since most of the time goes into building clients.
 pub(crate) fn run(workspace: &Workspace, arguments: &ClientsArguments) -> Result<Counts> {

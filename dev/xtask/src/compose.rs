@@ -5,11 +5,11 @@
 use std::path::Path;
 
 use anyhow::Result;
+use xtask::process;
+use xtask::venv::Venv;
+use xtask::workspace::{Profile, Workspace};
 
 use crate::ComposeArguments;
-use crate::process;
-use crate::venv::Venv;
-use crate::workspace::{Profile, Workspace};
 
 /// The small run of the full CI. It ends in time whatever happens. Most of its time is for making a
 /// base image, if none can be pulled.

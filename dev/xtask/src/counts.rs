@@ -12,29 +12,29 @@ use quick_xml::events::{BytesStart, Event};
 
 /// Numbers of passed and failed tests. `Display` gives the line that every test command ends with.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub struct Counts {
     /// Tests that passed.
-    pub(crate) passed: u64,
+    pub passed: u64,
     /// Tests, or whole steps, that failed.
-    pub(crate) failed: u64,
+    pub failed: u64,
 }
 
 impl Counts {
     /// A step that broke off without naming a failed test. It still fails the run.
-    pub(crate) const BROKEN_STEP: Self = Self { passed: 0, failed: 1 };
+    pub const BROKEN_STEP: Self = Self { passed: 0, failed: 1 };
 
     /// Returns the counts of a single test.
-    pub(crate) fn of_one(has_passed: bool) -> Self {
+    pub fn of_one(has_passed: bool) -> Self {
         Self { passed: u64::from(has_passed), failed: u64::from(!has_passed) }
     }
 
     /// Returns whether something ran and nothing failed. A run without tests is no success.
-    pub(crate) fn all_passed(self) -> bool {
+    pub fn all_passed(self) -> bool {
         self.failed == 0 && self.passed > 0
     }
 
     /// Reads cargo's `test result: ok. 3 passed; 0 failed; ...`. `None` for any other line.
-    pub(crate) fn of_cargo_line(line: &str) -> Option<Self> {
+    pub fn of_cargo_line(line: &str) -> Option<Self> {
         let (_, rest) = line.strip_prefix("test result: ")?.split_once(". ")?;
         let count = |word: &str| {
             rest.split(';')
@@ -67,7 +67,7 @@ impl fmt::Display for Counts {
 
 /// The outcome of one test case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// It passed.
     Passed,
     /// It was not run.
@@ -80,23 +80,23 @@ pub(crate) enum Outcome {
 
 /// A test case of a JUnit file.
 #[derive(Debug)]
-pub(crate) struct Case {
+pub struct Case {
     /// Name with parameters, without file and class.
-    pub(crate) name: String,
+    pub name: String,
     /// If a case fails and also breaks in its tear-down, the worse of the two.
-    pub(crate) outcome: Outcome,
+    pub outcome: Outcome,
     /// The runner's message. Empty if the case passed.
-    pub(crate) message: String,
+    pub message: String,
 }
 
 /// Reads the cases of a JUnit file.
-pub(crate) fn read_junit(path: &Path) -> Result<Vec<Case>> {
+pub fn read_junit(path: &Path) -> Result<Vec<Case>> {
     let file = std::fs::File::open(path).with_context(|| format!("open {}", path.display()))?;
     parse_junit(std::io::BufReader::new(file)).with_context(|| format!("read {}", path.display()))
 }
 
 /// Counts the outcomes of cases. A skipped case counts as neither.
-pub(crate) fn sum(cases: &[Case]) -> Counts {
+pub fn sum(cases: &[Case]) -> Counts {
     let count = |wanted: &[Outcome]| {
         cases.iter().filter(|case| wanted.contains(&case.outcome)).count() as u64
     };

@@ -1,52 +1,50 @@
-//! Build tooling: `cargo xtask test | ci | tidy | s3-tests | restart-million | chaos | failover |
-//! repair | replace | compose-test | clients | bench-om | bench-cluster | bench-keys | package`.
+//! Build tooling: `cargo xtask test | ci | tidy | fuzz | compose-test | clients | package`.
 //!
 //! Everything that a fresh machine needs beyond Rust and Python 3 is made here (a Python venv under
 //! `target/`), so that the README's commands are the whole set-up. Each command that runs tests
 //! ends with the line `N passed, N failed`, and its exit code says the same.
 //!
-//! Not here: the comparison of `docs/benchmarks.md` (`dev/bench/compare.py`, `ferrozone bench`) and
-//! the tests themselves.
+//! Not here: the tests themselves, and the benchmarks and fault tests (`dev/bench`), to which this
+//! program forwards their commands. It links no crate of the product.
 
-mod bench;
-mod ceph;
-mod chaos;
 mod checks;
 mod clients;
 mod compose;
-mod containers;
-mod corpus;
-mod counts;
-mod failover;
-mod million;
+mod fuzz;
 mod operations;
 mod package;
-mod process;
-mod repair;
-mod replace;
-mod rig;
 mod rust_tests;
-mod server;
 mod stages;
-mod stopwatch;
 mod test;
 mod tidy;
-mod venv;
-mod whole;
-mod workspace;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args, Parser, Subcommand};
+use xtask::process;
+use xtask::workspace::{Profile, Workspace};
 
 use crate::stages::Stages;
-use crate::workspace::Workspace;
+
+/// The commands of dev/bench, which is built only when one of them is called.
+const BENCH_COMMANDS: &[&str] = &[
+    "bench-cluster",
+    "bench-keys",
+    "bench-om",
+    "chaos",
+    "failover",
+    "repair",
+    "replace",
+    "restart-million",
+    "s3-tests",
+];
 
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", about = "Builds, tests and measures Ferrozone")]
+#[command(after_help = format!("Commands of dev/bench:\n  {}", BENCH_COMMANDS.join("\n  ")))]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -62,30 +60,9 @@ enum Command {
     Ci(CiArguments),
     /// Check the rules of CONTRIBUTING.md that no compiler checks.
     Tidy,
-    /// Run a checkout of ceph/s3-tests against a fresh release server or a cluster.
-    S3Tests(CephArguments),
-    /// Measure a published build on a quiet machine: restart, idle memory, memory under uploads.
-    RestartMillion(MillionArguments),
-    /// Break a cluster of real processes under load and check the answers that clients got. Needs
-    /// root.
-    Chaos(ChaosArguments),
-    /// Kill the leader again and again, and measure the time until writes go on.
-    Failover(FailoverArguments),
-    /// Lose a datanode for good, and measure how long and how fast its data is copied until three
-    /// datanodes have it.
-    Repair(RepairArguments),
-    /// Let a datanode and a meta node lose their disks, and replace each by two commands.
-    Replace(ReplaceArguments),
     /// Run the compose file and sync a tree while containers are killed. Needs root if no engine
     /// runs.
     ComposeTest(ComposeArguments),
-    /// Measure commits of keys through three voters of OM at full load.
-    BenchOm(bench::om::Arguments),
-    /// Measure PUT and GET through gateways and three replicas at full load.
-    BenchCluster(bench::cluster::Arguments),
-    /// Measure OM with one voter and millions of keys: rate, memory, files, listings, restart after
-    /// SIGKILL.
-    BenchKeys(bench::keys::Arguments),
     /// Install more clients and SDKs of several languages, and test them against the server of this
     /// tree.
     Clients(ClientsArguments),
@@ -93,6 +70,10 @@ enum Command {
     Operations(OperationsArguments),
     /// Make a Debian package.
     Package(PackageArguments),
+    /// Run the fuzz targets of dev/fuzz under libFuzzer. Needs a C++ compiler.
+    Fuzz(fuzz::Arguments),
+    #[command(external_subcommand)]
+    Bench(Vec<String>),
 }
 
 /// What `package` packs.
@@ -109,83 +90,19 @@ pub(crate) struct PackageArguments {
 /// What `ci` runs.
 #[derive(Debug, Args)]
 pub(crate) struct CiArguments {
-    /// Also check rustdoc and the console's page, and run `test --full` and `compose-test`.
+    /// Also check rustdoc, licences and the console's page, and run `test --full` and
+    /// `compose-test`.
     #[arg(long)]
     full: bool,
     /// Do not run the compose file. For a machine without a docker engine and without root.
     #[arg(long, requires = "full")]
     without_compose: bool,
+    /// Run only the stages whose name contains this text, and the builds. May be repeated.
+    #[arg(long, value_name = "TEXT")]
+    only: Vec<String>,
     /// Seconds that `.ci/run` took before it started this program, for the table of stages.
     #[arg(long, hide = true)]
     setup_seconds: Option<u64>,
-}
-
-/// What `chaos` does.
-#[derive(Debug, Args)]
-pub(crate) struct ChaosArguments {
-    /// Number of faults, one after another.
-    #[arg(long, default_value_t = 200)]
-    faults: u64,
-    /// Seed of the faults. The same seed gives the same faults.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
-    /// Number of nodes with OM and SCM.
-    #[arg(long, default_value_t = 3)]
-    metas: usize,
-    /// Number of nodes with a datanode, three or more. With three, every key lies on all of them.
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(3..=16))]
-    datanodes: u64,
-    /// Directory for the cluster. Its old content is deleted first, and the new one is kept.
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Use this server binary instead of building one.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
-}
-
-/// What `failover` measures.
-#[derive(Debug, Args)]
-pub(crate) struct FailoverArguments {
-    /// Number of times that the leader is killed.
-    #[arg(long, default_value_t = 20)]
-    rounds: u32,
-    /// Use this server binary instead of building one.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
-}
-
-/// What `repair` measures.
-#[derive(Debug, Args)]
-pub(crate) struct RepairArguments {
-    /// Minimum size of the data on the datanode. The disk needs a little over three times as much.
-    #[arg(long, default_value = "256MiB", value_parser = corpus::parse_size)]
-    bytes: u64,
-    /// scm.repair_bandwidth [default: the server's; 0B is no limit].
-    #[arg(long, value_name = "SIZE")]
-    bandwidth: Option<String>,
-    /// Directory for the cluster. Its old content is deleted first.
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Use this server binary instead of building one.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
-}
-
-/// What `replace` runs.
-#[derive(Debug, Args)]
-pub(crate) struct ReplaceArguments {
-    /// Size of the data.
-    #[arg(long, default_value = "192MiB", value_parser = corpus::parse_size)]
-    bytes: u64,
-    /// Replace only this kind of node.
-    #[arg(long, value_enum)]
-    only: Option<replace::Part>,
-    /// Directory for the cluster. Its old content is deleted first.
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Use this server binary instead of building one.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
 }
 
 /// What `compose-test` runs.
@@ -256,61 +173,8 @@ pub(crate) struct TestArguments {
     pytest: Vec<String>,
 }
 
-/// What `s3-tests` runs.
-#[derive(Debug, Args)]
-pub(crate) struct CephArguments {
-    /// Directory of the unpatched checkout.
-    path: PathBuf,
-    /// Groups of s3-tests/s3/ceph/groups.json [default: every core group, C-...].
-    groups: Vec<String>,
-    /// List the tests that did not pass, with group and first line of the message.
-    #[arg(long)]
-    failed: bool,
-    /// Copy the server's log to this file.
-    #[arg(long, value_name = "FILE")]
-    keep_log: Option<PathBuf>,
-    /// Use this server binary instead of building one.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
-    /// Only tests whose name contains this.
-    #[arg(short, long, value_name = "WORD")]
-    keyword: Option<String>,
-    /// Use three meta nodes, three datanodes and two gateways, and test through one of the
-    /// gateways.
-    #[arg(long)]
-    cluster: bool,
-}
-
-/// What `restart-million` measures.
-#[derive(Debug, Args)]
-pub(crate) struct MillionArguments {
-    /// Number of keys to load before the kill.
-    #[arg(long, default_value_t = 1_000_000)]
-    keys: u64,
-    /// A fresh data directory [default: a temporary one].
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Measure only the idle memory of a fresh server.
-    #[arg(long, conflicts_with = "uploads")]
-    idle: bool,
-    /// Measure only the memory while 64 clients each upload 256 MiB.
-    #[arg(long)]
-    uploads: bool,
-    /// Use this server binary instead of building one.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
-}
-
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    match run(arguments.command) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => ExitCode::FAILURE,
-        Err(error) => {
-            eprintln!("error: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    process::exit_code(run(Arguments::parse().command))
 }
 
 /// Runs a command. Returns true if all that ran passed.
@@ -323,8 +187,8 @@ fn run(command: Command) -> Result<bool> {
             println!("{stages}");
             Ok(stages.counts().all_passed())
         }
-        Command::Ci(CiArguments { full, without_compose, setup_seconds }) => {
-            let mut stages = Stages::default();
+        Command::Ci(CiArguments { full, without_compose, only, setup_seconds }) => {
+            let mut stages = Stages::only(only);
             if let Some(seconds) = setup_seconds {
                 stages.record("system packages and first build", Duration::from_secs(seconds));
             }
@@ -347,11 +211,6 @@ fn run(command: Command) -> Result<bool> {
             tidy::report(&findings);
             Ok(findings.is_empty())
         }
-        Command::S3Tests(arguments) => ceph::run(&workspace, &arguments),
-        Command::Chaos(arguments) => chaos::run(&workspace, &arguments),
-        Command::Failover(arguments) => failover::run(&workspace, &arguments),
-        Command::Repair(arguments) => repair::run(&workspace, &arguments),
-        Command::Replace(arguments) => replace::run(&workspace, &arguments),
         Command::ComposeTest(arguments) => compose::run(&workspace, &arguments),
         Command::Clients(arguments) => {
             let counts = clients::run(&workspace, &arguments)?;
@@ -360,15 +219,12 @@ fn run(command: Command) -> Result<bool> {
         }
         Command::Operations(arguments) => operations::run(&workspace, &arguments),
         Command::Package(arguments) => package::run(&workspace, &arguments),
-        Command::RestartMillion(arguments) => million::run(&workspace, &arguments),
-        Command::BenchOm(arguments) => bench::optimised(&workspace, &arguments.common, || {
-            bench::om::run(&workspace, &arguments)
-        }),
-        Command::BenchCluster(arguments) => bench::optimised(&workspace, &arguments.common, || {
-            bench::cluster::run(&workspace, &arguments)
-        }),
-        Command::BenchKeys(arguments) => bench::optimised(&workspace, &arguments.common, || {
-            bench::keys::run(&workspace, &arguments)
-        }),
+        Command::Fuzz(arguments) => fuzz::run(&workspace, &arguments),
+        Command::Bench(words) => {
+            let name = words[0].as_str();
+            ensure!(BENCH_COMMANDS.contains(&name), "unknown command {name}; try --help");
+            let bench = workspace.build_program("bench", Profile::Dev)?;
+            process::succeeds(std::process::Command::new(bench).args(words))
+        }
     }
 }

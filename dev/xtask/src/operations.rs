@@ -2,11 +2,11 @@
 //! `s3-tests/cli/operations.py`.
 
 use anyhow::{Context, Result};
+use xtask::process;
+use xtask::venv::Venv;
+use xtask::workspace::{Profile, Workspace};
 
 use crate::OperationsArguments;
-use crate::process;
-use crate::venv::Venv;
-use crate::workspace::{Profile, Workspace};
 
 /// Runs the commands. Returns true if each of them did what its page says.
 pub(crate) fn run(workspace: &Workspace, arguments: &OperationsArguments) -> Result<bool> {

@@ -9,9 +9,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+use xtask::process;
+use xtask::workspace::{Profile, Workspace};
 
-use crate::workspace::{Profile, Workspace};
-use crate::{PackageArguments, process};
+use crate::PackageArguments;
 
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "usr/share/bash-completion/completions/ferrozone"),

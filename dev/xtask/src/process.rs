@@ -2,23 +2,23 @@
 
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
 /// Returns the cargo that runs this tool, or the one in `PATH`.
-pub(crate) fn cargo() -> OsString {
+pub fn cargo() -> OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
 
 /// Prints and runs a command, which shares our output. It is an error if the command fails.
-pub(crate) fn run(command: &mut Command) -> Result<()> {
+pub fn run(command: &mut Command) -> Result<()> {
     ensure!(succeeds(command)?, "{} failed", shown(command));
     Ok(())
 }
 
 /// Prints and runs a command, which shares our output. Returns whether it succeeded.
-pub(crate) fn succeeds(command: &mut Command) -> Result<bool> {
+pub fn succeeds(command: &mut Command) -> Result<bool> {
     eprintln!("+ {}", shown(command));
     let status = command.status().with_context(|| format!("start {}", shown(command)))?;
     Ok(status.success())
@@ -26,7 +26,7 @@ pub(crate) fn succeeds(command: &mut Command) -> Result<bool> {
 
 /// Prints and runs a command, and passes each line of its output to `each_line`, too. Returns
 /// whether it succeeded.
-pub(crate) fn tee(command: &mut Command, mut each_line: impl FnMut(&str)) -> Result<bool> {
+pub fn tee(command: &mut Command, mut each_line: impl FnMut(&str)) -> Result<bool> {
     eprintln!("+ {}", shown(command));
     let mut child = command
         .stdout(Stdio::piped())
@@ -40,6 +40,18 @@ pub(crate) fn tee(command: &mut Command, mut each_line: impl FnMut(&str)) -> Res
         each_line(&line);
     }
     Ok(child.wait().context("wait for the child")?.success())
+}
+
+/// Returns the exit code for whether all has passed, and prints the error if there is one.
+pub fn exit_code(outcome: Result<bool>) -> ExitCode {
+    match outcome {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
 }
 
 /// Returns the command as a person would type it, shortened.

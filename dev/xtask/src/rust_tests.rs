@@ -9,9 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-
-use crate::counts::Counts;
-use crate::workspace::Workspace;
+use xtask::counts::Counts;
+use xtask::workspace::Workspace;
 
 /// Tests in a module with this name take long or depend on timing. Only a full run includes them.
 const SLOW_MODULE: &str = "slow::";

@@ -3,17 +3,19 @@
 //! A failed stage does not stop the others, so that one run shows everything to fix.
 
 use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
-
-use crate::counts::Counts;
-use crate::stopwatch::Stopwatch;
+use xtask::counts::Counts;
 
 /// The stages that have run. `Display` gives a table of them, and then the line
 /// `N passed, N failed`.
 #[derive(Debug, Default)]
-pub(crate) struct Stages(Vec<Stage>);
+pub(crate) struct Stages {
+    done: Vec<Stage>,
+    /// Parts of the names of the tests and checks to run. If it is empty, all of them run.
+    only: Vec<String>,
+}
 
 #[derive(Debug)]
 struct Stage {
@@ -23,18 +25,27 @@ struct Stage {
 }
 
 impl Stages {
+    /// Skips the tests and checks whose name contains none of these texts, if any are given.
+    pub(crate) fn only(only: Vec<String>) -> Self {
+        Self { done: Vec::new(), only }
+    }
+
     /// Runs a stage of tests. An error counts as one failure, and so does a stage that finds no
     /// test.
     pub(crate) fn test(&mut self, name: &str, run: impl FnOnce() -> Result<Counts>) {
         let or_broken = |&counts: &Counts| {
             if counts == Counts::default() { Counts::BROKEN_STEP } else { counts }
         };
-        self.run(name, run, or_broken);
+        if self.is_selected(name) {
+            self.run(name, run, or_broken);
+        }
     }
 
     /// Runs a stage that passes or fails as a whole. It counts as one test.
     pub(crate) fn check(&mut self, name: &str, run: impl FnOnce() -> Result<bool>) {
-        self.run(name, run, |&has_passed| Counts::of_one(has_passed));
+        if self.is_selected(name) {
+            self.run(name, run, |&has_passed| Counts::of_one(has_passed));
+        }
     }
 
     /// Runs a stage that makes something for later stages. Returns `None` if it failed.
@@ -44,12 +55,16 @@ impl Stages {
 
     /// Records a stage that ran before this program started.
     pub(crate) fn record(&mut self, name: &str, took: Duration) {
-        self.0.push(Stage { name: name.to_owned(), took, counts: Counts::default() });
+        self.done.push(Stage { name: name.to_owned(), took, counts: Counts::default() });
     }
 
     /// Returns the sum of all stages' counts.
     pub(crate) fn counts(&self) -> Counts {
-        self.0.iter().map(|stage| stage.counts).sum()
+        self.done.iter().map(|stage| stage.counts).sum()
+    }
+
+    pub(crate) fn is_selected(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|text| name.contains(text))
     }
 
     fn run<T>(
@@ -59,13 +74,14 @@ impl Stages {
         count: impl FnOnce(&T) -> Counts,
     ) -> Option<T> {
         eprintln!("== {name}");
-        let watch = Stopwatch::start();
+        #[expect(clippy::disallowed_methods, reason = "a build tool measures real time")]
+        let started = Instant::now();
         let outcome = run().inspect_err(|error| eprintln!("error: {error:#}")).ok();
 
         let counts = outcome.as_ref().map_or(Counts::BROKEN_STEP, count);
-        let stage = Stage { name: name.to_owned(), took: watch.elapsed(), counts };
+        let stage = Stage { name: name.to_owned(), took: started.elapsed(), counts };
         eprintln!("== {stage}");
-        self.0.push(stage);
+        self.done.push(stage);
         outcome
     }
 }
@@ -83,9 +99,9 @@ impl fmt::Display for Stage {
 
 impl fmt::Display for Stages {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let took = self.0.iter().map(|stage| stage.took).sum();
+        let took = self.done.iter().map(|stage| stage.took).sum();
         let total = Stage { name: "in all".to_owned(), took, counts: Counts::default() };
-        for stage in self.0.iter().chain([&total]) {
+        for stage in self.done.iter().chain([&total]) {
             writeln!(out, "{stage}")?;
         }
         write!(out, "{}", self.counts())

@@ -23,14 +23,14 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
+use xtask::counts::{self, Counts};
+use xtask::process;
+use xtask::venv::Venv;
+use xtask::workspace::{Profile, Workspace};
 
-use crate::counts::{self, Counts};
 use crate::operations;
-use crate::process;
 use crate::rust_tests::{self, TestProgram};
 use crate::stages::Stages;
-use crate::venv::Venv;
-use crate::workspace::{Profile, Workspace};
 use crate::{OperationsArguments, TestArguments};
 
 /// Arguments of the simulator for each run of `test`. Fixed seeds, so that a failure comes from the
@@ -61,10 +61,11 @@ struct Programs {
 /// Runs the tests that the arguments ask for, the most telling ones first.
 pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut Stages) {
     let with_rust = !arguments.python_only && arguments.over.is_none();
+    let with_simulator = with_rust && stages.is_selected("simulator");
     let build = || {
         let profile = if arguments.release { Profile::Release } else { Profile::Dev };
         let tests = if with_rust { rust_tests::build(workspace)? } else { Vec::new() };
-        let simulator = match (with_rust, arguments.full) {
+        let simulator = match (with_simulator, arguments.full) {
             (false, _) => PathBuf::new(),
             (true, false) => workspace.build_program("sim", Profile::Dev)?,
             (true, true) => workspace.build_fast_simulator()?,
@@ -75,6 +76,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &TestArguments, stages: &mut
 
     if with_rust {
         stages.test("Rust tests", || rust_tests::run(&programs.tests, arguments.full));
+    }
+    if with_simulator {
         let runs: &[_] = if arguments.full {
             &[SOME_SEEDS, MORE_SEEDS, SEEDS_TWICE, PLANTED_BUGS]
         } else {

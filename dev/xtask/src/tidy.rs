@@ -12,8 +12,7 @@ mod lexer;
 mod sources;
 
 use anyhow::Result;
-
-use crate::workspace::Workspace;
+use xtask::workspace::Workspace;
 
 /// Violations of rules, each with its place.
 pub(crate) type Findings = Vec<String>;

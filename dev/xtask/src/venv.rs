@@ -16,13 +16,13 @@ use crate::workspace::Workspace;
 
 /// A ready Python environment.
 #[derive(Debug)]
-pub(crate) struct Venv {
+pub struct Venv {
     directory: PathBuf,
 }
 
 impl Venv {
     /// Makes or reuses the environment for these requirement files and additional packages.
-    pub(crate) fn ready(
+    pub fn ready(
         workspace: &Workspace,
         requirements: &[PathBuf],
         packages: &[&str],
@@ -48,17 +48,17 @@ impl Venv {
     }
 
     /// Returns the path of its Python interpreter.
-    pub(crate) fn python(&self) -> PathBuf {
+    pub fn python(&self) -> PathBuf {
         self.directory.join("bin/python")
     }
 
     /// Returns the directory with the commands of its packages, to be put first in `PATH`.
-    pub(crate) fn bin(&self) -> PathBuf {
+    pub fn bin(&self) -> PathBuf {
         self.directory.join("bin")
     }
 
     /// Returns a command that runs Python with the environment's commands first in `PATH`.
-    pub(crate) fn command(&self) -> Command {
+    pub fn command(&self) -> Command {
         let mut command = Command::new(self.python());
         let rest = std::env::var_os("PATH").unwrap_or_default();
         let mut path = self.bin().into_os_string();

@@ -10,7 +10,7 @@ use crate::process;
 
 /// A profile of Cargo.toml.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Profile {
+pub enum Profile {
     /// Without optimisation, with debug assertions.
     Dev,
     /// Optimised, and built within minutes.
@@ -32,7 +32,7 @@ impl Profile {
 
 /// This checkout and its target directory.
 #[derive(Debug)]
-pub(crate) struct Workspace {
+pub struct Workspace {
     root: PathBuf,
     target: PathBuf,
     metadata: Value,
@@ -41,7 +41,7 @@ pub(crate) struct Workspace {
 impl Workspace {
     /// Finds the workspace through cargo, so that `CARGO_TARGET_DIR` and `.cargo/config.toml` are
     /// respected.
-    pub(crate) fn find() -> Result<Self> {
+    pub fn find() -> Result<Self> {
         let output = Command::new(process::cargo())
             .args(["metadata", "--format-version", "1", "--no-deps"])
             .current_dir(env!("CARGO_MANIFEST_DIR"))
@@ -61,27 +61,27 @@ impl Workspace {
     }
 
     /// Returns the directory of the root manifest.
-    pub(crate) fn root(&self) -> &Path {
+    pub fn root(&self) -> &Path {
         &self.root
     }
 
     /// Returns a path below the root.
-    pub(crate) fn path(&self, relative: &str) -> PathBuf {
+    pub fn path(&self, relative: &str) -> PathBuf {
         self.root.join(relative)
     }
 
     /// Returns a path below the target directory, which is never committed.
-    pub(crate) fn target(&self, relative: &str) -> PathBuf {
+    pub fn target(&self, relative: &str) -> PathBuf {
         self.target.join(relative)
     }
 
     /// Returns the output of `cargo metadata` about our own crates.
-    pub(crate) fn metadata(&self) -> &Value {
+    pub fn metadata(&self) -> &Value {
         &self.metadata
     }
 
     /// Returns a `cargo` command that runs in the root.
-    pub(crate) fn cargo(&self) -> Command {
+    pub fn cargo(&self) -> Command {
         let mut command = Command::new(process::cargo());
         command.current_dir(&self.root);
 
@@ -98,7 +98,7 @@ impl Workspace {
     }
 
     /// Builds the server and returns its path.
-    pub(crate) fn build_server(&self, profile: Profile) -> Result<PathBuf> {
+    pub fn build_server(&self, profile: Profile) -> Result<PathBuf> {
         self.build_program("ferrozone", profile)
     }
 
@@ -107,7 +107,7 @@ impl Workspace {
     /// It asks for the whole workspace and its examples, because then cargo chooses the same
     /// features as for `cargo test --workspace`. With others it would build almost everything a
     /// second time.
-    pub(crate) fn build_program(&self, name: &str, profile: Profile) -> Result<PathBuf> {
+    pub fn build_program(&self, name: &str, profile: Profile) -> Result<PathBuf> {
         let (profile, directory) = profile.names();
         let mut command = self.cargo();
         command.args(["build", "--workspace", "--examples", "--bin", name, "--profile", profile]);
@@ -117,14 +117,14 @@ impl Workspace {
 
     /// Builds the optimised simulator and returns its path. It pays for its build after a few dozen
     /// seeds.
-    pub(crate) fn build_fast_simulator(&self) -> Result<PathBuf> {
+    pub fn build_fast_simulator(&self) -> Result<PathBuf> {
         process::run(self.cargo().args(["build", "--package", "sim", "--profile", "sim"]))
             .context("build the simulator")?;
         Ok(self.target("sim/sim"))
     }
 
     /// Returns `given`, or the path of a fresh build.
-    pub(crate) fn given_or_built(&self, given: Option<&Path>, profile: Profile) -> Result<PathBuf> {
+    pub fn given_or_built(&self, given: Option<&Path>, profile: Profile) -> Result<PathBuf> {
         match given {
             Some(path) => path.canonicalize().with_context(|| format!("find {}", path.display())),
             None => self.build_server(profile),

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
+use xtask::workspace::Workspace;
 
 use super::Findings;
-use crate::workspace::Workspace;
 
 /// The crates of ours that each one may use. Daemons never use each other: they share `wire` and
 /// talk through `client`.
@@ -48,11 +48,13 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("checker", &["wire"]),
     ("sim", &["wire", "checker", "platform", "consensus", "client", "meta", "scm", "datanode"]),
-    ("xtask", &["wire", "checker", "client", "s3-client"]),
+    ("xtask", &[]),
+    ("harness", &["wire", "client", "http-client", "s3-client"]),
+    ("bench", &["wire", "checker", "client", "s3-client", "harness", "xtask"]),
 ];
 
-/// The same for tests alone: the gateway's run on the real OM.
-const TEST_ARROWS: &[(&str, &str)] = &[("gateway", "meta")];
+/// The same for tests alone: the gateway's run on the real OM, and the CLI's start processes.
+const TEST_ARROWS: &[(&str, &str)] = &[("gateway", "meta"), ("cli", "harness")];
 
 /// Packages whose library has another name, with that name.
 const LIBRARY_NAMES: &[(&str, &str)] = &[("md-5", "md5")];

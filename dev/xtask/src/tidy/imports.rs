@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use xtask::workspace::Workspace;
 
 use super::Findings;
 use super::lexer::code_only;
 use super::sources::{read, rust_files};
-use crate::workspace::Workspace;
 
 /// Crates whose folders still import one another, with the number of modules that take part. A
 /// number may only shrink; a crate that is not listed has no such circle.

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use xtask::workspace::Workspace;
 
 use super::Findings;
 use super::lexer::code_only;
-use crate::workspace::Workspace;
 
 /// Text that no code may contain, and what to write instead.
 const BANNED: &[(&str, &str)] = &[

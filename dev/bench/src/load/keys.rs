@@ -8,17 +8,16 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
+use harness::{Cluster, Role, Stopwatch, Topology, resident_bytes, wait_until};
 use wire::block::Replication;
+use xtask::workspace::{Profile, Workspace};
 
-use super::cost::{Spent, file_bytes, resident};
+use super::cost::{Spent, file_bytes};
 use super::om_load::{OmLoad, Outcome, Until};
 use super::volume::Volume;
 use super::{Common, mib, print_heading, row, runtime, shown};
-use crate::rig::{Node, Rig, Role, Shape};
-use crate::stopwatch::{Stopwatch, wait_until};
-use crate::workspace::{Profile, Workspace};
 
 /// The aim: a restart serves within this time, with any number of keys.
 const RESTART_LIMIT: Duration = Duration::from_secs(5);
@@ -55,13 +54,17 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let binary = workspace.given_or_built(arguments.common.binary.as_deref(), Profile::Dist)?;
     let base = arguments.common.dir.clone().unwrap_or_else(|| workspace.target("bench-keys"));
     let volume = Volume::create(&base, arguments.volume_gib << 30)?;
-    let shape = Shape { metas: 1, datanodes: 1, gateways: 1 };
-    let mut rig =
-        Rig::create(&binary, &volume.path().join("rig"), shape, &[("FERROZONE_LOG", "warn")])?;
-    rig.start_all()?;
-    let meta = rig.names(Role::Meta)[0].clone();
+    let topology = Topology { metas: 1, datanodes: 1, gateways: 1 };
+    let mut cluster = Cluster::create(
+        &binary,
+        &volume.path().join("cluster"),
+        topology,
+        &[("FERROZONE_LOG", "warn")],
+    )?;
+    cluster.start_all()?;
+    let meta = cluster.names(Role::Meta)[0].clone();
     let runtime = runtime()?;
-    let mut load = runtime.block_on(OmLoad::open(&rig, arguments.clients, Replication::One))?;
+    let mut load = runtime.block_on(OmLoad::open(&cluster, arguments.clients, Replication::One))?;
 
     print_heading(workspace, &binary, "One voter of OM and millions of keys", &volume)?;
     println!(
@@ -85,13 +88,13 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let mut keys = 0;
     while keys < arguments.keys {
         keys = (keys + arguments.step).min(arguments.keys);
-        let before = Spent::by_meta(node(&rig, &meta)?)?;
+        let before = Spent::by_meta(&cluster, &meta)?;
         let outcome = runtime.block_on(load.run(Until::Keys(keys)))?;
-        let spent = Spent::by_meta(node(&rig, &meta)?)?.since(before);
-        let figures = Figures::read(&rig, &meta)?;
+        let spent = Spent::by_meta(&cluster, &meta)?.since(before);
+        let figures = Figures::read(&cluster, &meta)?;
         let pages = runtime.block_on(load.pages(PAGES))?;
         let restart = if keys == arguments.keys || arguments.restart_at.contains(&keys) {
-            let took = restart(&mut rig, &meta, &runtime, &mut load)?;
+            let took = restart(&mut cluster, &meta, &runtime, &mut load)?;
             is_within &= took <= RESTART_LIMIT;
             format!("{:.2}", took.as_secs_f64())
         } else {
@@ -111,10 +114,6 @@ fn verdict(is_met: bool) -> &'static str {
     if is_met { "met" } else { "missed" }
 }
 
-fn node<'r>(rig: &'r Rig, name: &str) -> Result<&'r Node> {
-    rig.nodes().iter().find(|node| node.name == name).context("there is no such node")
-}
-
 /// The sizes of a replica.
 struct Figures {
     resident_bytes: u64,
@@ -123,10 +122,10 @@ struct Figures {
 }
 
 impl Figures {
-    fn read(rig: &Rig, meta: &str) -> Result<Self> {
-        let directory = rig.data(meta).join("om");
+    fn read(cluster: &Cluster, meta: &str) -> Result<Self> {
+        let directory = cluster.data(meta).join("om");
         Ok(Self {
-            resident_bytes: resident(node(rig, meta)?)?,
+            resident_bytes: resident_bytes(cluster.pid(meta)?)?,
             state_bytes: file_bytes(&directory, &["state."])?,
             log_bytes: file_bytes(&directory, &["log.", "spare."])?,
         })
@@ -165,17 +164,21 @@ impl Figures {
 /// Kills the node with SIGKILL, and measures the time from a new start until a look-up of the last
 /// key is answered.
 fn restart(
-    rig: &mut Rig,
+    cluster: &mut Cluster,
     meta: &str,
     runtime: &tokio::runtime::Runtime,
     load: &mut OmLoad,
 ) -> Result<Duration> {
-    rig.kill(meta)?;
+    cluster.kill(meta);
     let watch = Stopwatch::start();
-    rig.start(meta)?;
-    let internal = node(rig, meta)?.internal.clone();
+    cluster.start(meta)?;
+    let internal = cluster.node(meta)?.internal.clone();
     wait_until("the last key after the restart", RESTART_DEADLINE, || {
-        ensure!(rig.is_running(meta)?, "{meta} ended; its log is {}", rig.log(meta).display());
+        ensure!(
+            cluster.is_running(meta),
+            "{meta} ended; its log is {}",
+            cluster.log(meta).display()
+        );
         Ok(runtime.block_on(load.finds_last_key(&internal))?.then_some(()))
     })?;
     Ok(watch.elapsed())

@@ -12,16 +12,16 @@
 //! Not here: what operators do to replace a node (`replace`).
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use clap::Args;
+use harness::{Cluster, Role, Stopwatch, Topology, wait_until_every};
+use xtask::workspace::{Profile, Workspace};
 
-use crate::RepairArguments;
 use crate::containers::{Asker, bytes_by_datanode, node_of};
-use crate::corpus::Corpus;
-use crate::rig::{Rig, Role, Shape};
-use crate::stopwatch::{Stopwatch, wait_until_every};
-use crate::workspace::{Profile, Workspace};
+use crate::corpus::{Corpus, parse_size};
 
 const BUCKET: &str = "repair";
 const OBJECT_BYTES: u64 = 16 << 20;
@@ -33,8 +33,25 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time until SCM reports a change. Reports come with heartbeats, every second.
 const REPORT_DEADLINE: Duration = Duration::from_secs(30);
 
+/// What `repair` measures.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Minimum size of the data on the datanode. The disk needs a little over three times as much.
+    #[arg(long, default_value = "256MiB", value_parser = parse_size)]
+    bytes: u64,
+    /// scm.repair_bandwidth [default: the server's; 0B is no limit].
+    #[arg(long, value_name = "SIZE")]
+    bandwidth: Option<String>,
+    /// Directory for the cluster. Its old content is deleted first.
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Use this server binary instead of building one.
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+}
+
 /// Runs the test. Returns true if everything was repaired and every byte is correct.
-pub(crate) fn run(workspace: &Workspace, arguments: &RepairArguments) -> Result<bool> {
+pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> {
     let binary = workspace.given_or_built(arguments.binary.as_deref(), Profile::Release)?;
     let directory = arguments.dir.clone().unwrap_or_else(|| workspace.target("repair"));
     if directory.exists() {
@@ -51,14 +68,14 @@ pub(crate) fn run(workspace: &Workspace, arguments: &RepairArguments) -> Result<
     settings.extend(
         arguments.bandwidth.as_deref().map(|limit| ("FERROZONE_SCM__REPAIR_BANDWIDTH", limit)),
     );
-    let shape = Shape { metas: 3, datanodes: REPLICAS + 1, gateways: 1 };
-    let mut rig = Rig::create(&binary, &directory, shape, &settings)?;
-    rig.start_all()?;
-    for name in rig.names(Role::Datanode) {
-        rig.wait_ready(&name, REPORT_DEADLINE)?;
+    let topology = Topology { metas: 3, datanodes: REPLICAS + 1, gateways: 1 };
+    let mut cluster = Cluster::create(&binary, &directory, topology, &settings)?;
+    cluster.start_all()?;
+    for name in cluster.names(Role::Datanode) {
+        cluster.wait_ready(&name, REPORT_DEADLINE)?;
     }
-    let outcome = measure(&mut rig, &Asker { binary: &binary }, arguments.bytes);
-    drop(rig);
+    let outcome = measure(&mut cluster, &Asker { binary: &binary }, arguments.bytes);
+    drop(cluster);
     if outcome.is_ok() {
         std::fs::remove_dir_all(&directory).context("remove the run's directory")?;
     }
@@ -67,10 +84,10 @@ pub(crate) fn run(workspace: &Workspace, arguments: &RepairArguments) -> Result<
     Ok(true)
 }
 
-fn measure(rig: &mut Rig, asker: &Asker<'_>, bytes: u64) -> Result<()> {
+fn measure(cluster: &mut Cluster, asker: &Asker<'_>, bytes: u64) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new().context("start tokio")?;
-    let gateway = rig.names(Role::Gateway)[0].clone();
-    let client = rig.client(&gateway, 8)?;
+    let gateway = cluster.names(Role::Gateway)[0].clone();
+    let client = cluster.client(&gateway, 8)?;
     runtime.block_on(client.create_bucket(BUCKET, None)).context("create the bucket")?;
     // Write a little more than asked for, because the last container may not be on the fullest
     // datanode.
@@ -87,12 +104,12 @@ fn measure(rig: &mut Rig, asker: &Asker<'_>, bytes: u64) -> Result<()> {
 
     let (victim, before) =
         wait_until_every(LOOK_INTERVAL, "a datanode with enough bytes", REPORT_DEADLINE, || {
-            let containers = asker.containers(rig)?;
+            let containers = asker.containers(cluster)?;
             let by_datanode = bytes_by_datanode(&containers);
             let fullest = by_datanode.into_iter().max_by_key(|(_, held)| *held);
             Ok(fullest.filter(|(_, held)| *held >= bytes).map(|(id, _)| (id, containers)))
         })?;
-    let datanodes = asker.datanodes(rig)?;
+    let datanodes = asker.datanodes(cluster)?;
     let name = node_of(&datanodes, &victim)?;
     let held: u64 = before
         .iter()
@@ -100,13 +117,13 @@ fn measure(rig: &mut Rig, asker: &Asker<'_>, bytes: u64) -> Result<()> {
         .map(|replica| replica.used_bytes)
         .sum();
     let count = before.iter().filter(|container| container.on(&victim).is_some()).count();
-    rig.kill(&name)?;
+    cluster.kill(&name);
     let watch = Stopwatch::start();
-    rig.wipe(&name)?;
+    cluster.wipe(&name)?;
     println!("killed {name} for good: {count} containers, {}", gib(held));
 
     let dead = wait_until_every(LOOK_INTERVAL, "the datanode given up", REPORT_DEADLINE, || {
-        let all = asker.datanodes(rig)?;
+        let all = asker.datanodes(cluster)?;
         let is_dead =
             all.iter().any(|datanode| datanode.id == victim && datanode.liveness == "dead");
         Ok(is_dead.then(|| watch.elapsed()))
@@ -123,7 +140,7 @@ fn measure(rig: &mut Rig, asker: &Asker<'_>, bytes: u64) -> Result<()> {
         "three healthy replicas of everything",
         REPAIR_DEADLINE,
         || {
-            let containers = asker.containers(rig)?;
+            let containers = asker.containers(cluster)?;
             let is_copying = |container: &&crate::containers::Container| {
                 container.replicas.iter().any(|replica| replica.state == "copying")
             };
@@ -168,8 +185,8 @@ fn measure(rig: &mut Rig, asker: &Asker<'_>, bytes: u64) -> Result<()> {
     let heir = living.max_by_key(|id| gained(id)).context("a datanode is left")?;
     ensure!(gained(heir) > 0, "no datanode has gained a container");
     let heir = node_of(&datanodes, heir)?;
-    for other in rig.names(Role::Datanode).into_iter().filter(|other| *other != heir) {
-        rig.kill(&other)?;
+    for other in cluster.names(Role::Datanode).into_iter().filter(|other| *other != heir) {
+        cluster.kill(&other);
     }
     let watch = Stopwatch::start();
     runtime.block_on(corpus.compare(&client, BUCKET))?;

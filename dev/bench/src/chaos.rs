@@ -13,7 +13,7 @@
 //! everything down) may fail requests, but nothing may be lost or wrong. Each round prints which
 //! rule applied. A fault that could not be caused fails its round.
 //!
-//! Not here: the processes (`rig`), the rules (`checker`).
+//! Not here: the processes (`cluster`), the rules (`checker`).
 
 mod lifecycle;
 mod versions;
@@ -27,18 +27,17 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use checker::{Answer, Ask, Condition, History, KeyIndex, Look, OpId, Page, Version, body_of};
+use clap::Args;
+use harness::{Cluster, Role, Stopwatch, Topology, wait_until_every};
 use http::{HeaderMap, HeaderValue};
 use md5::{Digest, Md5};
 use s3_client::{Error, ListRequest, Payload, S3Client};
 use wire::checksum::Etag;
 use wire::om::VersionName;
 use wire::version_id::VersionIdKey;
+use xtask::workspace::{Profile, Workspace};
 
-use crate::ChaosArguments;
-use crate::rig::{Rig, Role, Shape};
-use crate::stopwatch::{Stopwatch, wait_until_every};
 use crate::whole::wait_whole;
-use crate::workspace::{Profile, Workspace};
 
 /// Maximum time of a request while one node is away.
 const REQUEST_LIMIT: Duration = Duration::from_secs(3);
@@ -76,14 +75,37 @@ const SMALL_META_DISK: &str = "size=1500m";
 /// smaller disk would always be nearly full, which would be a second fault in each round.
 const SMALL_DATANODE_DISK: &str = "size=6g";
 
+/// What `chaos` does.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Number of faults, one after another.
+    #[arg(long, default_value_t = 200)]
+    faults: u64,
+    /// Seed of the faults. The same seed gives the same faults.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Number of nodes with OM and SCM.
+    #[arg(long, default_value_t = 3)]
+    metas: usize,
+    /// Number of nodes with a datanode, three or more. With three, every key lies on all of them.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(3..=16))]
+    datanodes: u64,
+    /// Directory for the cluster. Its old content is deleted first, and the new one is kept.
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Use this server binary instead of building one.
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+}
+
 /// Runs the test. Returns true if every round passed and the history is correct.
-pub(crate) fn run(workspace: &Workspace, arguments: &ChaosArguments) -> Result<bool> {
+pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> {
     let binary = workspace.given_or_built(arguments.binary.as_deref(), Profile::Release)?;
     let directory = arguments.dir.clone().unwrap_or_else(|| workspace.target("chaos"));
     if directory.exists() {
         std::fs::remove_dir_all(&directory).context("remove the last run")?;
     }
-    let shape = Shape {
+    let topology = Topology {
         metas: arguments.metas,
         datanodes: usize::try_from(arguments.datanodes)?,
         gateways: 2,
@@ -97,28 +119,28 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ChaosArguments) -> Result<b
         ("FERROZONE_OM__DELETE_GRACE", "2m"),
         ("FERROZONE_OM__LIFECYCLE_DAY", lifecycle::DAY),
     ];
-    let mut rig = Rig::create(&binary, &directory, shape, &settings)?;
-    let mounts = SmallDisks::mount(&rig)?;
-    rig.start_all()?;
+    let mut cluster = Cluster::create(&binary, &directory, topology, &settings)?;
+    let mounts = SmallDisks::mount(&cluster)?;
+    cluster.start_all()?;
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let load = Load::begin(&runtime, &rig)?;
-    let mut rules = lifecycle::Rules::begin(&runtime, &rig)?;
+    let load = Load::begin(&runtime, &cluster)?;
+    let mut rules = lifecycle::Rules::begin(&runtime, &cluster)?;
     let mut dice = Dice::new(arguments.seed);
     println!(
         "{} meta nodes, {} datanodes, {} gateways",
-        shape.metas, shape.datanodes, shape.gateways
+        topology.metas, topology.datanodes, topology.gateways
     );
     let (mut passed, mut failed) = (0, 0);
     let mut strict = 0;
     let mut strict_since = 0;
     for round in 1..=arguments.faults {
-        let fault = Fault::draw(&mut dice, &rig);
+        let fault = Fault::draw(&mut dice, &cluster);
         let watch = Stopwatch::start();
         load.begin_round(&runtime, round);
         let outcome = rules
             .write_versions(round)
-            .and_then(|()| break_and_heal(&mut rig, &binary, &fault, &mut dice, &load))
+            .and_then(|()| break_and_heal(&mut cluster, &binary, &fault, &mut dice, &load))
             .and_then(|()| rules.check_newest());
         let is_survivable = fault.is_survivable(arguments.metas);
         if !is_survivable {
@@ -166,7 +188,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ChaosArguments) -> Result<b
     passed += u64::from(wrong.is_empty());
     println!("{strict} rounds were judged by each request's outcome and 3 s, all by the history");
     println!("{operations} operations, {unanswered} without an answer, {} violations", wrong.len());
-    drop(rig);
+    drop(cluster);
     drop(mounts);
     if failed == 0 && arguments.dir.is_none() {
         std::fs::remove_dir_all(&directory).context("remove the run's directory")?;
@@ -189,8 +211,8 @@ enum Fault {
 }
 
 impl Fault {
-    fn draw(dice: &mut Dice, rig: &Rig) -> Self {
-        let nodes = rig.nodes();
+    fn draw(dice: &mut Dice, cluster: &Cluster) -> Self {
+        let nodes = cluster.nodes();
         let node = &nodes[dice.below(nodes.len() as u64) as usize];
         let (name, role) = (node.name.clone(), node.role);
         match dice.below(20) {
@@ -198,7 +220,7 @@ impl Fault {
             8..13 => Self::Stop(name, role),
             13..16 if role != Role::Gateway => Self::OneWay(name, role),
             16 => {
-                let (name, role) = SmallDisks::nodes(rig)[dice.below(2) as usize].clone();
+                let (name, role) = SmallDisks::nodes(cluster)[dice.below(2) as usize].clone();
                 Self::FullDisk(name, role)
             }
             // Low enough to fail soon, even if a pool of threads shares the work.
@@ -227,7 +249,7 @@ impl Fault {
 }
 
 fn break_and_heal(
-    rig: &mut Rig,
+    cluster: &mut Cluster,
     binary: &Path,
     fault: &Fault,
     dice: &mut Dice,
@@ -237,34 +259,34 @@ fn break_and_heal(
     match fault {
         Fault::Kill(name, role) => {
             load.avoid(name, *role);
-            rig.kill(name)?;
+            cluster.kill(name);
             std::thread::sleep(hold);
-            rig.start(name)?;
-            rig.wait_ready(name, READY_AGAIN)?;
+            cluster.start(name)?;
+            cluster.wait_ready(name, READY_AGAIN)?;
         }
         Fault::Stop(name, role) => {
             load.avoid(name, *role);
-            rig.signal(name, "STOP")?;
+            cluster.signal(name, "STOP")?;
             std::thread::sleep(hold);
-            rig.signal(name, "CONT")?;
-            rig.wait_ready(name, READY_AGAIN)?;
+            cluster.signal(name, "CONT")?;
+            cluster.wait_ready(name, READY_AGAIN)?;
         }
         Fault::OneWay(name, _) => {
-            let wall = Wall::put(rig.internal_port(name)?)?;
+            let wall = Wall::put(cluster.internal_port(name)?)?;
             std::thread::sleep(hold);
             drop(wall);
         }
         Fault::FullDisk(name, _) => {
-            let filler = rig.data(name).join("filler");
-            fill(&filler, || room_kib(&rig.data(name)))
+            let filler = cluster.data(name).join("filler");
+            fill(&filler, || room_kib(&cluster.data(name)))
                 .with_context(|| format!("fill the disk of {name}"))?;
             std::thread::sleep(hold);
             std::fs::remove_file(&filler).context("give the disk's room back")?;
-            revive(rig, name)?;
+            revive(cluster, name)?;
         }
         Fault::SyncFails(name, _, count) => {
-            rig.kill(name)?;
-            let trace = rig.log(name).with_extension("strace");
+            cluster.kill(name);
+            let trace = cluster.log(name).with_extension("strace");
             std::fs::write(&trace, "").context("make the trace's file")?;
             let to = trace.display().to_string();
             let inject = format!("inject=fdatasync:error=EIO:when={count}");
@@ -282,7 +304,7 @@ fn break_and_heal(
                 "-e",
                 &inject,
             ];
-            rig.start_under(name, &wrapper)?;
+            cluster.start_under(name, &wrapper)?;
             let failed = || has_failed(&trace);
             let seen = wait_until_every(
                 LOOK_INTERVAL,
@@ -294,36 +316,36 @@ fn break_and_heal(
                 std::thread::sleep(hold);
             }
             // If strace ended alone, its child would go on, so end both.
-            rig.kill_traced(name)?;
+            cluster.kill_traced(name);
             seen?;
-            rig.start(name)?;
-            rig.wait_ready(name, READY_AGAIN)?;
+            cluster.start(name)?;
+            cluster.wait_ready(name, READY_AGAIN)?;
         }
         Fault::KillAll => {
-            let names: Vec<String> = rig.nodes().iter().map(|node| node.name.clone()).collect();
+            let names: Vec<String> = cluster.nodes().iter().map(|node| node.name.clone()).collect();
             for name in &names {
-                rig.kill(name)?;
+                cluster.kill(name);
             }
             for name in &names {
-                rig.start(name)?;
+                cluster.start(name)?;
             }
             for name in &names {
-                rig.wait_ready(name, READY_AGAIN)?;
+                cluster.wait_ready(name, READY_AGAIN)?;
             }
         }
     }
     load.avoid_nobody();
     // The next fault must find a whole cluster, because surviving two faults at once is not
     // promised.
-    wait_whole(rig, binary, WHOLE_AGAIN)
+    wait_whole(cluster, binary, WHOLE_AGAIN)
 }
 
 /// Starts a node again if it has ended by itself, as it may when a disk fails.
-fn revive(rig: &mut Rig, name: &str) -> Result<()> {
-    if !rig.is_running(name)? {
-        rig.start(name)?;
+fn revive(cluster: &mut Cluster, name: &str) -> Result<()> {
+    if !cluster.is_running(name) {
+        cluster.start(name)?;
     }
-    rig.wait_ready(name, READY_AGAIN)
+    cluster.wait_ready(name, READY_AGAIN)
 }
 
 /// Returns whether a tracer has made a call fail.
@@ -393,17 +415,17 @@ struct SmallDisks(Vec<PathBuf>);
 
 impl SmallDisks {
     /// Returns the meta node and the datanode whose disks are filled.
-    fn nodes(rig: &Rig) -> [(String, Role); 2] {
+    fn nodes(cluster: &Cluster) -> [(String, Role); 2] {
         [
-            (rig.names(Role::Meta).pop().unwrap_or_default(), Role::Meta),
-            (rig.names(Role::Datanode)[2].clone(), Role::Datanode),
+            (cluster.names(Role::Meta).pop().unwrap_or_default(), Role::Meta),
+            (cluster.names(Role::Datanode)[2].clone(), Role::Datanode),
         ]
     }
 
-    fn mount(rig: &Rig) -> Result<Self> {
+    fn mount(cluster: &Cluster) -> Result<Self> {
         let mut mounted = Self(Vec::new());
-        for (name, role) in Self::nodes(rig) {
-            let data = rig.data(&name);
+        for (name, role) in Self::nodes(cluster) {
+            let data = cluster.data(&name);
             std::fs::create_dir_all(&data).context("make a mount point")?;
             let size = if role == Role::Datanode { SMALL_DATANODE_DISK } else { SMALL_META_DISK };
             let status = Command::new("mount")
@@ -464,14 +486,16 @@ struct Shared {
 }
 
 impl Load {
-    fn begin(runtime: &tokio::runtime::Runtime, rig: &Rig) -> Result<Self> {
-        let names = rig.names(Role::Gateway);
-        let gateways: Result<Vec<(String, S3Client)>> =
-            names.into_iter().map(|name| Ok((name.clone(), rig.client(&name, CLIENTS)?))).collect();
+    fn begin(runtime: &tokio::runtime::Runtime, cluster: &Cluster) -> Result<Self> {
+        let names = cluster.names(Role::Gateway);
+        let gateways: Result<Vec<(String, S3Client)>> = names
+            .into_iter()
+            .map(|name| Ok((name.clone(), cluster.client(&name, CLIENTS)?)))
+            .collect();
         let gateways = gateways?;
         let id_key = runtime.block_on(async {
             gateways[0].1.create_bucket(BUCKET, None).await.context("create the bucket")?;
-            versions::create_bucket(rig, &gateways[0].1)
+            versions::create_bucket(cluster, &gateways[0].1)
                 .await
                 .context("create the bucket with versions")
         })?;

@@ -15,15 +15,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-
-use crate::CephArguments;
-use crate::counts::{self, Case, Outcome};
-use crate::process;
-use crate::rig::{Rig, Role, Shape};
-use crate::server::Server;
-use crate::stopwatch::Stopwatch;
-use crate::venv::Venv;
-use crate::workspace::{Profile, Workspace};
+use clap::Args;
+use harness::{Cluster, Program, Role, Server, Stopwatch, Topology};
+use xtask::counts::{self, Case, Outcome};
+use xtask::process;
+use xtask::venv::Venv;
+use xtask::workspace::{Profile, Workspace};
 
 /// Tests that need an account without other buckets, as the suite remarks at both.
 const ALONE: [&str; 2] = ["test_list_buckets_paginated", "test_buckets_list_ctime"];
@@ -38,8 +35,33 @@ const TEST_DEADLINE: Duration = Duration::from_secs(300);
 /// Test names by group, as `groups.json` lists them.
 type Groups = BTreeMap<String, Vec<String>>;
 
+/// What `s3-tests` runs.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Directory of the unpatched checkout.
+    path: PathBuf,
+    /// Groups of s3-tests/s3/ceph/groups.json [default: every core group, C-...].
+    groups: Vec<String>,
+    /// List the tests that did not pass, with group and first line of the message.
+    #[arg(long)]
+    failed: bool,
+    /// Copy the server's log to this file.
+    #[arg(long, value_name = "FILE")]
+    keep_log: Option<PathBuf>,
+    /// Use this server binary instead of building one.
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Only tests whose name contains this.
+    #[arg(short, long, value_name = "WORD")]
+    keyword: Option<String>,
+    /// Use three meta nodes, three datanodes and two gateways, and test through one of the
+    /// gateways.
+    #[arg(long)]
+    cluster: bool,
+}
+
 /// Runs the suite. Returns true if it ran; what fails in it is reported for the reader to judge.
-pub(crate) fn run(workspace: &Workspace, arguments: &CephArguments) -> Result<bool> {
+pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> {
     let checkout = arguments
         .path
         .canonicalize()
@@ -83,7 +105,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &CephArguments) -> Result<bo
         std::fs::copy(&target.log, kept).context("keep the server's log")?;
     }
     drop(target);
-    std::fs::remove_dir_all(directory.join("data")).context("remove the server's data")?;
+    let data = directory.join(if arguments.cluster { "cluster" } else { "data" });
+    std::fs::remove_dir_all(data).context("remove the server's data")?;
     report(&groups, &cases, arguments.failed);
     eprintln!("took {:.0} s", watch.elapsed().as_secs_f64());
     print_core(&groups, &cases);
@@ -100,8 +123,8 @@ struct Target {
 
 #[expect(dead_code, reason = "held so that its processes end when it is dropped")]
 enum Running {
-    One(Server),
-    Cluster(Rig),
+    One(Box<Server>),
+    Cluster(Cluster),
 }
 
 impl Target {
@@ -111,31 +134,36 @@ impl Target {
         let text =
             format!("[s3]\nnew_buckets_open = true\n[om]\nlifecycle_day = \"{day}\"\n{users}");
         std::fs::write(&config, text).context("write the server's configuration")?;
-        let log = directory.join("server.log");
-        let server = Server::start(binary, &directory.join("data"), Some(&config), &log)?;
+        let server =
+            Server::start(&Program::new(binary, &[]), directory.to_owned(), Some(&config))?;
+        let log = server.process.log.clone();
         server.wait_ready()?;
         create_keys(template, |words| {
             let mut command = Command::new(binary);
             command.arg("admin").arg("--data-dir").arg(directory.join("data")).args(words);
             command
         })?;
-        Ok(Self { s3: server.s3().to_owned(), log, _running: Running::One(server) })
+        Ok(Self { s3: server.s3().to_owned(), log, _running: Running::One(Box::new(server)) })
     }
 
     fn start_cluster(binary: &Path, directory: &Path, template: &str, day: &str) -> Result<Self> {
-        let shape = Shape { metas: 3, datanodes: 3, gateways: 2 };
+        let topology = Topology { metas: 3, datanodes: 3, gateways: 2 };
         let settings =
             [("FERROZONE_S3__NEW_BUCKETS_OPEN", "true"), ("FERROZONE_OM__LIFECYCLE_DAY", day)];
-        let mut rig = Rig::create(binary, directory, shape, &settings)?;
-        rig.configure(Role::Gateway, &server_config(template)?)?;
-        rig.start_all()?;
-        let gateway = &rig.names(Role::Gateway)[0];
+        let mut cluster = Cluster::create(binary, directory, topology, &settings)?;
+        cluster.configure(Role::Gateway, &server_config(template)?)?;
+        cluster.start_all()?;
+        let gateway = &cluster.names(Role::Gateway)[0];
         create_keys(template, |words| {
             let mut command = Command::new(binary);
-            rig.admin(&mut command, gateway, words);
+            cluster.admin(&mut command, gateway, words);
             command
         })?;
-        Ok(Self { s3: rig.s3(gateway)?, log: rig.log(gateway), _running: Running::Cluster(rig) })
+        Ok(Self {
+            s3: cluster.s3(gateway)?,
+            log: cluster.log(gateway),
+            _running: Running::Cluster(cluster),
+        })
     }
 }
 

@@ -8,10 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use harness::{Cluster, Role, wait_until};
 use serde_json::Value;
-
-use crate::rig::{Rig, Role};
-use crate::stopwatch::wait_until;
 
 /// Maximum number of entries that a follower may lack and still count as level, because there is
 /// load.
@@ -21,13 +19,17 @@ const LAG_MAX: u64 = 2000;
 ///
 /// # Errors
 /// Fails if the cluster is not whole within `deadline`, and says what is missing.
-pub(crate) fn wait_whole(rig: &Rig, binary: &std::path::Path, deadline: Duration) -> Result<()> {
-    let counts = [rig.names(Role::Meta).len(), rig.names(Role::Datanode).len()];
-    let gateway = rig.names(Role::Gateway).pop().context("a rig has a gateway")?;
+pub(crate) fn wait_whole(
+    cluster: &Cluster,
+    binary: &std::path::Path,
+    deadline: Duration,
+) -> Result<()> {
+    let counts = [cluster.names(Role::Meta).len(), cluster.names(Role::Datanode).len()];
+    let gateway = cluster.names(Role::Gateway).pop().context("a cluster has a gateway")?;
     let mut missing = String::new();
     let waited = wait_until("a whole cluster", deadline, || {
         let mut command = Command::new(binary);
-        rig.admin(&mut command, &gateway, &["status", "--json"]);
+        cluster.admin(&mut command, &gateway, &["status", "--json"]);
         let output = command.output().context("run ferrozone admin status")?;
         missing = match serde_json::from_slice(&output.stdout) {
             Ok(status) => lacks(&status, counts).unwrap_or_default(),

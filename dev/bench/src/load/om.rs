@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use harness::{Cluster, Role, Topology};
 use wire::block::Replication;
+use xtask::workspace::{Profile, Workspace};
 
 use super::cost::{Spent, cpu_ms};
 use super::om_load::{OmLoad, Outcome, Until};
 use super::volume::Volume;
 use super::{Common, print_heading, row, runtime, shown};
-use crate::rig::{Rig, Role, Shape};
-use crate::workspace::{Profile, Workspace};
 
 /// The aim in commits per second, for three voters on two cores.
 const RATE_AIM: f64 = 8000.0;
@@ -51,24 +51,29 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     let binary = workspace.given_or_built(arguments.common.binary.as_deref(), Profile::Dist)?;
     let base = arguments.common.dir.clone().unwrap_or_else(|| workspace.target("bench-om"));
     let volume = Volume::create(&base, VOLUME_BYTES)?;
-    let shape = Shape { metas: arguments.voters, datanodes: 3, gateways: 1 };
-    let mut rig =
-        Rig::create(&binary, &volume.path().join("rig"), shape, &[("FERROZONE_LOG", "warn")])?;
-    rig.start_all()?;
+    let topology = Topology { metas: arguments.voters, datanodes: 3, gateways: 1 };
+    let mut cluster = Cluster::create(
+        &binary,
+        &volume.path().join("cluster"),
+        topology,
+        &[("FERROZONE_LOG", "warn")],
+    )?;
+    cluster.start_all()?;
 
     let runtime = runtime()?;
-    let mut load = runtime.block_on(OmLoad::open(&rig, arguments.clients, Replication::Three))?;
+    let mut load =
+        runtime.block_on(OmLoad::open(&cluster, arguments.clients, Replication::Three))?;
     runtime.block_on(load.run(Until::Elapsed(WARM_UP)))?;
-    let leader = runtime.block_on(load.leader(&rig))?;
-    let before = Counters::read(&rig)?;
-    let profiler = profile(&rig, &leader, arguments)?;
+    let leader = runtime.block_on(load.leader(&cluster))?;
+    let before = Counters::read(&cluster)?;
+    let profiler = profile(&cluster, &leader, arguments)?;
     let outcome =
         runtime.block_on(load.run(Until::Elapsed(Duration::from_secs(arguments.seconds))))?;
-    let after = Counters::read(&rig)?;
+    let after = Counters::read(&cluster)?;
     if let Some(mut profiler) = profiler {
         profiler.wait().context("wait for perf")?;
     }
-    let led = runtime.block_on(load.leader(&rig))?;
+    let led = runtime.block_on(load.leader(&cluster))?;
     ensure!(
         led == leader,
         "{leader} led at the beginning and {led} at the end: a run with an election is none"
@@ -93,10 +98,10 @@ struct Counters {
 }
 
 impl Counters {
-    fn read(rig: &Rig) -> Result<Self> {
-        let metas = rig.nodes().iter().filter(|node| node.role == Role::Meta);
+    fn read(cluster: &Cluster) -> Result<Self> {
+        let metas = cluster.nodes().iter().filter(|node| node.role == Role::Meta);
         let nodes = metas
-            .map(|node| Ok((node.name.clone(), Spent::by_meta(node)?)))
+            .map(|node| Ok((node.name.clone(), Spent::by_meta(cluster, &node.name)?)))
             .collect::<Result<_>>()?;
         Ok(Self { nodes, client_cpu_ms: cpu_ms("self")? })
     }
@@ -164,11 +169,9 @@ fn print(arguments: &Arguments, outcome: &Outcome, spent: &Counters, leader: &st
 }
 
 /// Runs `perf record` on the leader for the time that is measured, but at most 10 s.
-fn profile(rig: &Rig, leader: &str, arguments: &Arguments) -> Result<Option<Child>> {
+fn profile(cluster: &Cluster, leader: &str, arguments: &Arguments) -> Result<Option<Child>> {
     let Some(file) = &arguments.profile else { return Ok(None) };
-    let node =
-        rig.nodes().iter().find(|node| node.name == leader).context("the leader is no node")?;
-    let pid = node.pid().context("the leader is down")?.to_string();
+    let pid = cluster.pid(leader)?.to_string();
     let mut command = Command::new("perf");
     command.args(["record", "-q", "-F", "499", "--call-graph", "dwarf,16384", "-o"]).arg(file);
     command.args(["-p", &pid, "--", "sleep", &arguments.seconds.min(10).to_string()]);

@@ -24,10 +24,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use xtask::process;
+use xtask::workspace::{Profile, Workspace};
 
 use self::volume::Volume;
-use crate::process;
-use crate::workspace::{Profile, Workspace};
 
 /// What is durable when OM answers, for the report.
 const DURABILITY: &str = "durability: a voter has the entry in its Raft log, with fdatasync, \
@@ -58,7 +58,7 @@ pub(crate) fn optimised(
     if !cfg!(debug_assertions) || common.unoptimised {
         return measure();
     }
-    let tool = workspace.build_program("xtask", Profile::Dist)?;
+    let tool = workspace.build_program("bench", Profile::Dist)?;
     process::succeeds(Command::new(tool).args(std::env::args_os().skip(1)))
 }
 

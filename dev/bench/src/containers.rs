@@ -7,11 +7,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use harness::{Cluster, Role, wait_until_every};
 use serde::Deserialize;
 use serde_json::Value;
-
-use crate::rig::{Rig, Role};
-use crate::stopwatch::wait_until_every;
 
 /// Time between two checks. Each one starts a process.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -83,10 +81,11 @@ pub(crate) struct Asker<'a> {
 
 impl Asker<'_> {
     /// Runs `ferrozone admin` and returns what it prints.
-    pub(crate) fn admin(&self, rig: &Rig, words: &[&str]) -> Result<String> {
+    pub(crate) fn admin(&self, cluster: &Cluster, words: &[&str]) -> Result<String> {
         let mut command = std::process::Command::new(self.binary);
-        let gateway = rig.names(Role::Gateway).first().cloned().context("a rig has a gateway")?;
-        rig.admin(&mut command, &gateway, words);
+        let gateway =
+            cluster.names(Role::Gateway).first().cloned().context("a cluster has a gateway")?;
+        cluster.admin(&mut command, &gateway, words);
         let outcome = command.output().context("run ferrozone admin")?;
         ensure!(
             outcome.status.success(),
@@ -99,17 +98,17 @@ impl Asker<'_> {
     }
 
     /// Runs `ferrozone admin` and returns its answer as JSON.
-    pub(crate) fn json(&self, rig: &Rig, words: &[&str]) -> Result<Value> {
-        let text = self.admin(rig, &[&["--json"], words].concat())?;
+    pub(crate) fn json(&self, cluster: &Cluster, words: &[&str]) -> Result<Value> {
+        let text = self.admin(cluster, &[&["--json"], words].concat())?;
         serde_json::from_str(&text).context("read ferrozone admin")
     }
 
     /// Returns all containers except deleted ones.
-    pub(crate) fn containers(&self, rig: &Rig) -> Result<Vec<Container>> {
+    pub(crate) fn containers(&self, cluster: &Cluster) -> Result<Vec<Container>> {
         let mut all: Vec<Container> = Vec::new();
         let mut path = "/api/v1/containers?max=1000".to_owned();
         loop {
-            let page = self.json(rig, &["get", &path])?;
+            let page = self.json(cluster, &["get", &path])?;
             let items = page.get("items").cloned().context("a page has items")?;
             all.extend(serde_json::from_value::<Vec<Container>>(items).context("read containers")?);
             match page["next"].as_str() {
@@ -122,8 +121,8 @@ impl Asker<'_> {
     }
 
     /// Returns all datanodes.
-    pub(crate) fn datanodes(&self, rig: &Rig) -> Result<Vec<Datanode>> {
-        let all = self.json(rig, &["datanode", "list"])?;
+    pub(crate) fn datanodes(&self, cluster: &Cluster) -> Result<Vec<Datanode>> {
+        let all = self.json(cluster, &["datanode", "list"])?;
         let text =
             |value: &Value| value.as_str().map(str::to_owned).context("a datanode lacks a field");
         all.as_array()
@@ -140,13 +139,13 @@ impl Asker<'_> {
     /// problem. While a new leader is being found there may be no answer, so it asks again.
     pub(crate) fn wait_whole(
         &self,
-        rig: &Rig,
+        cluster: &Cluster,
         replicas: usize,
         deadline: Duration,
     ) -> Result<Vec<Container>> {
         let mut lacks = String::new();
         let waited = wait_until_every(LOOK_INTERVAL, "every container whole", deadline, || {
-            let containers = match self.containers(rig) {
+            let containers = match self.containers(cluster) {
                 Ok(containers) => containers,
                 Err(error) => {
                     lacks = format!("{error:#}");
@@ -157,7 +156,7 @@ impl Asker<'_> {
                 lacks = format!("{poor:?}");
                 return Ok(None);
             }
-            let status = self.json(rig, &["status"])?;
+            let status = self.json(cluster, &["status"])?;
             if status["problems"].as_array().is_some_and(|problems| !problems.is_empty()) {
                 lacks = status["problems"].to_string();
                 return Ok(None);

@@ -11,13 +11,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use harness::{Cluster, Role, wait_until_every};
 use http::{HeaderMap, HeaderValue};
 use s3_client::{Payload, S3Client};
 use tokio::runtime::Runtime;
 
 use super::{LOOK_INTERVAL, versions};
-use crate::rig::{Rig, Role};
-use crate::stopwatch::wait_until_every;
 
 /// Length of a day for the rules.
 pub(super) const DAY: &str = "5s";
@@ -86,8 +85,8 @@ pub(super) struct Rules<'a> {
 
 impl<'a> Rules<'a> {
     /// Creates the bucket, and gives the rules to all buckets.
-    pub(super) fn begin(runtime: &'a Runtime, rig: &Rig) -> Result<Self> {
-        let gateway = rig.client(&rig.names(Role::Gateway)[0], 1)?;
+    pub(super) fn begin(runtime: &'a Runtime, cluster: &Cluster) -> Result<Self> {
+        let gateway = cluster.client(&cluster.names(Role::Gateway)[0], 1)?;
         let rule = |(filter, action)| {
             format!("<Rule><Filter>{filter}</Filter><Status>Enabled</Status>{action}</Rule>")
         };

@@ -10,13 +10,12 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use harness::{Cluster, Role, Topology, resident_bytes};
 use serde::Deserialize;
+use xtask::workspace::{Profile, Workspace};
 
 use super::volume::Volume;
 use super::{Common, mib, print_heading, row, shown};
-use crate::rig::{Rig, Role, Shape};
-use crate::server::resident_bytes;
-use crate::workspace::{Profile, Workspace};
 
 /// Size of the volume: three replicas of the space below and of data that waits for deletion, logs,
 /// and metadata.
@@ -81,9 +80,10 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
         ("FERROZONE_OM__DELETE_GRACE", "1s"),
         ("FERROZONE_OM__DELETION_INTERVAL", "1s"),
     ];
-    let shape = Shape { metas, datanodes, gateways };
-    let mut rig = Rig::create(&binary, &volume.path().join("rig"), shape, &settings)?;
-    rig.start_all()?;
+    let topology = Topology { metas, datanodes, gateways };
+    let mut cluster =
+        Cluster::create(&binary, &volume.path().join("cluster"), topology, &settings)?;
+    cluster.start_all()?;
 
     print_heading(workspace, &binary, "A cluster on one machine", &volume)?;
     println!(
@@ -111,31 +111,31 @@ pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> 
     for cells in &arguments.cells {
         let (size, connections) = cells.split_once(':').context("a cell is SIZE:CONNECTIONS")?;
         let report =
-            bench(&binary, &rig, size, &connections.replace('+', ","), &arguments.duration)?;
+            bench(&binary, &cluster, size, &connections.replace('+', ","), &arguments.duration)?;
         for cell in &report.cells {
             println!("{}", cell.row(size));
             is_well &= cell.failures == 0;
         }
     }
-    print_memory(&rig)?;
+    print_memory(&cluster)?;
     Ok(is_well)
 }
 
 fn bench(
     binary: &std::path::Path,
-    rig: &Rig,
+    cluster: &Cluster,
     size: &str,
     connections: &str,
     duration: &str,
 ) -> Result<Report> {
     let endpoints: Vec<String> =
-        rig.names(Role::Gateway).iter().map(|name| rig.s3(name)).collect::<Result<_>>()?;
-    let pids: Vec<String> = rig
+        cluster.names(Role::Gateway).iter().map(|name| cluster.s3(name)).collect::<Result<_>>()?;
+    let pids: Vec<String> = cluster
         .nodes()
         .iter()
-        .filter_map(|node| node.pid().map(|pid| format!("{}={pid}", name_of(node.role))))
-        .collect();
-    let (access_key, secret_key) = rig.access_key()?;
+        .map(|node| Ok(format!("{}={}", name_of(node.role), cluster.pid(&node.name)?)))
+        .collect::<Result<_>>()?;
+    let (access_key, secret_key) = cluster.access_key()?;
     let mut command = Command::new(binary);
     command
         .args(["bench", "put", "get", "--json", "--space", SPACE])
@@ -180,10 +180,10 @@ impl Cell {
     }
 }
 
-fn print_memory(rig: &Rig) -> Result<()> {
+fn print_memory(cluster: &Cluster) -> Result<()> {
     let mut most: BTreeMap<&str, u64> = BTreeMap::new();
-    for node in rig.nodes() {
-        let pid = node.pid().with_context(|| format!("{} is down", node.name))?;
+    for node in cluster.nodes() {
+        let pid = cluster.pid(&node.name)?;
         let highest = most.entry(name_of(node.role)).or_default();
         *highest = resident_bytes(pid)?.max(*highest);
     }

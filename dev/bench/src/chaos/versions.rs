@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result};
 use checker::{Answer, Ask, Condition, KeyIndex, Look, OpId, Version};
 use client::service::call_om;
+use harness::Cluster;
 use http::HeaderMap;
 use s3_client::{Error, ListRequest, S3Client, VersionEntry};
 use wire::checksum::Etag;
@@ -19,7 +20,6 @@ use wire::om::{Authority, GetBucket, VersionName};
 use wire::version_id::VersionIdKey;
 
 use super::{Dice, Shared, WITNESS, draw_small, key_name, lock, number, perform, written};
-use crate::rig::Rig;
 
 pub(super) const BUCKET: &str = "chaos-versions";
 /// Number of the first key in this bucket. All keys of the other bucket have smaller numbers.
@@ -34,11 +34,11 @@ const REMOVALS_MAX: u64 = 50;
 const NULL: &str = "null";
 
 /// Creates the bucket and returns the key of its version ids.
-pub(super) async fn create_bucket(rig: &Rig, gateway: &S3Client) -> Result<VersionIdKey> {
+pub(super) async fn create_bucket(cluster: &Cluster, gateway: &S3Client) -> Result<VersionIdKey> {
     gateway.create_bucket(BUCKET, None).await?;
     gateway.set_versioning(BUCKET, true).await?;
     let get = GetBucket { name: BucketName::new(BUCKET)?, authority: Authority::default() };
-    let bucket = call_om(&*rig.om(&rig.transport()?)?, get).await?;
+    let bucket = call_om(&*cluster.om(&cluster.transport()?)?, get).await?;
     Ok(bucket.settings.versioning.context("the bucket has no versions")?.id_key)
 }
 

@@ -6,18 +6,16 @@
 //!
 //! Not here: other faults of a cluster (`chaos`).
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use clap::Args;
+use harness::{Cluster, Role, Stopwatch, Topology, wait_until};
 use s3_client::{Payload, S3Client};
 use serde_json::Value;
-
-use crate::FailoverArguments;
-
-use crate::rig::{Rig, Role, Shape};
-use crate::stopwatch::{Stopwatch, wait_until};
-use crate::workspace::{Profile, Workspace};
+use xtask::workspace::{Profile, Workspace};
 
 /// Maximum median of the time until writes go on.
 const MEDIAN_LIMIT: Duration = Duration::from_secs(3);
@@ -25,26 +23,37 @@ const MEDIAN_LIMIT: Duration = Duration::from_secs(3);
 const READY_AGAIN: Duration = Duration::from_secs(60);
 const BUCKET: &str = "failover";
 
+/// What `failover` measures.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Number of times that the leader is killed.
+    #[arg(long, default_value_t = 20)]
+    rounds: u32,
+    /// Use this server binary instead of building one.
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+}
+
 /// Runs the test. Returns true if the median is within the limit.
-pub(crate) fn run(workspace: &Workspace, arguments: &FailoverArguments) -> Result<bool> {
+pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> {
     ensure!(arguments.rounds > 0, "no rounds, no median");
     let binary = workspace.given_or_built(arguments.binary.as_deref(), Profile::Release)?;
     let directory = workspace.target("failover");
     if directory.exists() {
         std::fs::remove_dir_all(&directory).context("remove the last run")?;
     }
-    let shape = Shape { metas: 3, datanodes: 3, gateways: 1 };
-    let mut rig = Rig::create(&binary, &directory, shape, &[("RUST_LOG", "info")])?;
-    rig.start_all()?;
+    let topology = Topology { metas: 3, datanodes: 3, gateways: 1 };
+    let mut cluster = Cluster::create(&binary, &directory, topology, &[("RUST_LOG", "info")])?;
+    cluster.start_all()?;
     let runtime = tokio::runtime::Runtime::new().context("start tokio")?;
-    let gateway = rig.names(Role::Gateway)[0].clone();
-    let client = rig.client(&gateway, 1)?;
+    let gateway = cluster.names(Role::Gateway)[0].clone();
+    let client = cluster.client(&gateway, 1)?;
     runtime.block_on(client.create_bucket(BUCKET, None)).context("create the bucket")?;
     runtime.block_on(write(&client)).context("the first write")?;
     let mut figures = Vec::new();
     for round in 1..=arguments.rounds {
-        let leader = leader(&binary, &rig, &gateway)?;
-        rig.kill(&leader)?;
+        let leader = leader(&binary, &cluster, &gateway)?;
+        cluster.kill(&leader);
         let watch = Stopwatch::start();
         let mut attempts = 0;
         wait_until("a write after the leader's end", Duration::from_secs(60), || {
@@ -57,8 +66,8 @@ pub(crate) fn run(workspace: &Workspace, arguments: &FailoverArguments) -> Resul
             took.as_secs_f64()
         );
         figures.push(took);
-        rig.start(&leader)?;
-        rig.wait_ready(&leader, READY_AGAIN)?;
+        cluster.start(&leader)?;
+        cluster.wait_ready(&leader, READY_AGAIN)?;
     }
     figures.sort();
     let median = figures[figures.len() / 2];
@@ -70,7 +79,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &FailoverArguments) -> Resul
         worst.as_secs_f64(),
         figures.len()
     );
-    drop(rig);
+    drop(cluster);
     std::fs::remove_dir_all(&directory).context("remove the run's directory")?;
     Ok(median <= MEDIAN_LIMIT)
 }
@@ -81,10 +90,10 @@ async fn write(client: &S3Client) -> Result<(), s3_client::Error> {
 }
 
 /// Returns the node that leads OM, according to `ferrozone admin`.
-fn leader(binary: &std::path::Path, rig: &Rig, gateway: &str) -> Result<String> {
+fn leader(binary: &std::path::Path, cluster: &Cluster, gateway: &str) -> Result<String> {
     wait_until("a leader of OM", Duration::from_secs(30), || {
         let mut command = std::process::Command::new(binary);
-        rig.admin(&mut command, gateway, &["--json", "om", "members"]);
+        cluster.admin(&mut command, gateway, &["--json", "om", "members"]);
         let outcome = command.output().context("run ferrozone admin")?;
         if !outcome.status.success() {
             return Ok(None);

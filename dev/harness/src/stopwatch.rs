@@ -9,7 +9,7 @@ use anyhow::{Result, bail};
 
 /// Measures the time since its start.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stopwatch(Instant);
+pub struct Stopwatch(Instant);
 
 impl Stopwatch {
     /// Starts the stopwatch.
@@ -17,19 +17,19 @@ impl Stopwatch {
         clippy::disallowed_methods,
         reason = "a build tool measures; nothing here is replayed"
     )]
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Self(Instant::now())
     }
 
     /// Returns the time since the start.
-    pub(crate) fn elapsed(&self) -> Duration {
+    pub fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }
 }
 
 /// Calls `ask` again and again until it returns an answer. After `deadline` it fails with an error
 /// that names `what`.
-pub(crate) fn wait_until<T>(
+pub fn wait_until<T>(
     what: &str,
     deadline: Duration,
     ask: impl FnMut() -> Result<Option<T>>,
@@ -41,7 +41,7 @@ pub(crate) fn wait_until<T>(
 }
 
 /// Like `wait_until`, for calls that cost more. `pause` is the time between two calls.
-pub(crate) fn wait_until_every<T>(
+pub fn wait_until_every<T>(
     pause: Duration,
     what: &str,
     deadline: Duration,

@@ -8,9 +8,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result};
-
-use crate::rig::Node;
-use crate::server::{get, resident_bytes};
+use harness::Cluster;
 
 /// Counters of a node at one moment.
 #[derive(Debug, Clone, Copy)]
@@ -29,9 +27,9 @@ pub(super) struct Spent {
 
 impl Spent {
     /// Reads the counters of a meta node since its start.
-    pub(super) fn by_meta(node: &Node) -> Result<Self> {
-        let pid = node.pid().with_context(|| format!("{} is down", node.name))?;
-        let metrics = get(&node.admin, "/metrics").context("read a node's metrics")?;
+    pub(super) fn by_meta(cluster: &Cluster, name: &str) -> Result<Self> {
+        let pid = cluster.pid(name)?;
+        let metrics = cluster.node(name)?.metrics().context("read a node's metrics")?;
         let of_om =
             |name: &str| metric(&metrics, name, "om").with_context(|| format!("no metric {name}"));
         Ok(Self {
@@ -88,11 +86,6 @@ fn metric(text: &str, name: &str, group: &str) -> Option<f64> {
         let (labels, value) = labels.split_once("} ")?;
         if labels.contains(&label) { value.parse().ok() } else { None }
     })
-}
-
-/// Returns the resident memory of a node in bytes.
-pub(super) fn resident(node: &Node) -> Result<u64> {
-    resident_bytes(node.pid().with_context(|| format!("{} is down", node.name))?)
 }
 
 /// Returns the size of the files in `directory` whose names begin with one of `prefixes`.

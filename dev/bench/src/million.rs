@@ -5,19 +5,17 @@
 //! load comes through `s3-client` with as many connections as a busy client has. Bodies are
 //! unsigned, because only the server is measured.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use s3_client::{Config, Credentials, Endpoint, ListRequest, Payload, PayloadMode, S3Client};
-
-use crate::MillionArguments;
-use crate::server::{self, Server, resident_bytes};
-use crate::stopwatch::{Stopwatch, wait_until};
-use crate::workspace::{Profile, Workspace};
+use clap::Args;
+use harness::{Program, Server, Stopwatch, resident_bytes, wait_until};
+use s3_client::{ListRequest, Payload, PayloadMode, S3Client};
+use xtask::workspace::{Profile, Workspace};
 
 /// The limits that the first release promised.
 const RESTART_LIMIT: Duration = Duration::from_secs(3);
@@ -36,8 +34,28 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 const BUCKET: &str = "million";
 
+/// What `restart-million` measures.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Number of keys to load before the kill.
+    #[arg(long, default_value_t = 1_000_000)]
+    keys: u64,
+    /// A fresh data directory [default: a temporary one].
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Measure only the idle memory of a fresh server.
+    #[arg(long, conflicts_with = "uploads")]
+    idle: bool,
+    /// Measure only the memory while 64 clients each upload 256 MiB.
+    #[arg(long)]
+    uploads: bool,
+    /// Use this server binary instead of building one.
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+}
+
 /// Runs the checks. Returns true if every figure is within its limit.
-pub(crate) fn run(workspace: &Workspace, arguments: &MillionArguments) -> Result<bool> {
+pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> {
     let binary = workspace.given_or_built(arguments.binary.as_deref(), Profile::Dist)?;
     let directory = match &arguments.dir {
         Some(directory) => directory.clone(),
@@ -47,21 +65,22 @@ pub(crate) fn run(workspace: &Workspace, arguments: &MillionArguments) -> Result
         std::fs::remove_dir_all(&directory).context("remove the last run")?;
     }
     std::fs::create_dir_all(&directory).context("make the run's directory")?;
-    let rig = Rig { binary, data: directory.join("data"), log: directory.join("server.log") };
-    ensure!(!rig.data.exists(), "{} exists: a fresh directory is needed", rig.data.display());
+    let setup = Setup { program: Program::new(&binary, &[]), directory: directory.clone() };
+    let data = directory.join("data");
+    ensure!(!data.exists(), "{} exists: a fresh directory is needed", data.display());
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().context("start tokio")?;
 
     let all = !arguments.idle && !arguments.uploads;
     let mut within = true;
     if all || arguments.idle {
-        within &= rig.idle(&runtime)?;
+        within &= setup.idle(&runtime)?;
     }
     if all || arguments.uploads {
-        within &= rig.uploads(&runtime)?;
+        within &= setup.uploads(&runtime)?;
     }
     if all {
-        within &= rig.restart(&runtime, arguments.keys)?;
+        within &= setup.restart(&runtime, arguments.keys)?;
     }
     if arguments.dir.is_none() {
         std::fs::remove_dir_all(&directory).context("remove the run's directory")?;
@@ -70,16 +89,15 @@ pub(crate) fn run(workspace: &Workspace, arguments: &MillionArguments) -> Result
 }
 
 /// A server that can be started and killed.
-struct Rig {
-    binary: PathBuf,
-    data: PathBuf,
-    log: PathBuf,
+struct Setup {
+    program: Program,
+    directory: PathBuf,
 }
 
-impl Rig {
+impl Setup {
     fn start(&self) -> Result<(Server, S3Client)> {
-        let server = Server::start(&self.binary, &self.data, None, &self.log)?;
-        let client = client(&self.binary, &self.data, server.s3())?;
+        let server = Server::start(&self.program, self.directory.clone(), None)?;
+        let client = client(&server)?;
         Ok((server, client))
     }
 
@@ -88,9 +106,9 @@ impl Rig {
         let (server, client) = self.start()?;
         server.wait_ready()?;
         runtime.block_on(client.list_buckets()).context("list buckets")?;
-        let resident = mib(resident_bytes(server.pid())?);
+        let resident = mib(resident_bytes(server.process.pid())?);
         println!("idle resident memory: {resident:.1} MiB (limit {IDLE_LIMIT_MIB} MiB)");
-        server.kill()?;
+        drop(server);
         Ok(resident <= IDLE_LIMIT_MIB)
     }
 
@@ -102,7 +120,7 @@ impl Rig {
         let highest = runtime.block_on(async {
             client.create_bucket("uploads", None).await.context("create a bucket")?;
             let work = tokio::spawn(upload_all(client.clone()));
-            sample_until_done(server.pid(), work).await
+            sample_until_done(server.process.pid(), work).await
         })?;
         let (highest, seconds) = (mib(highest), watch.elapsed().as_secs_f64());
         let total = mib((CLIENTS * UPLOAD_BYTES) as u64);
@@ -112,7 +130,7 @@ impl Rig {
             UPLOAD_BYTES >> 20,
             total / seconds
         );
-        server.kill()?;
+        drop(server);
         Ok(highest <= UPLOADS_LIMIT_MIB)
     }
 
@@ -125,8 +143,11 @@ impl Rig {
         runtime.block_on(load(&client, keys))?;
         let seconds = watch.elapsed().as_secs_f64();
         println!("loaded {keys} keys in {seconds:.0} s, {:.0} a second", keys as f64 / seconds);
-        println!("resident memory with them: {:.1} MiB", mib(resident_bytes(server.pid())?));
-        server.kill()?;
+        println!(
+            "resident memory with them: {:.1} MiB",
+            mib(resident_bytes(server.process.pid())?)
+        );
+        drop(server);
 
         let watch = Stopwatch::start();
         let (server, client) = self.start()?;
@@ -147,16 +168,13 @@ impl Rig {
         let listed = runtime.block_on(count_keys(&client))?;
         println!("listed {listed} keys in {:.1} s", watch.elapsed().as_secs_f64());
         ensure!(listed == keys, "{keys} keys were acknowledged, {listed} are listed");
-        server.kill()?;
+        drop(server);
         Ok(served <= RESTART_LIMIT)
     }
 }
 
-fn client(binary: &Path, data: &Path, endpoint: &str) -> Result<S3Client> {
-    let credentials = server::credentials(binary, data)?;
-    let mut config = Config::new(endpoint.parse::<Endpoint>().context("read the endpoint")?);
-    config.credentials = Some(Credentials::new(credentials.access_key, credentials.secret_key));
-    config.region = credentials.region;
+fn client(server: &Server) -> Result<S3Client> {
+    let mut config = server.client_config()?;
     config.connections = CLIENTS;
     config.payload = PayloadMode::Unsigned;
     config.attempts = 1;

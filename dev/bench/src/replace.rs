@@ -14,22 +14,21 @@
 //!
 //! Not here: how fast copies are made (`repair`).
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
+use harness::{Cluster, Role, Stopwatch, Topology, wait_until, wait_until_every};
 use s3_client::{Payload, S3Client};
 use serde_json::Value;
 use tokio::runtime::Runtime;
+use xtask::counts::Counts;
+use xtask::workspace::{Profile, Workspace};
 
-use crate::ReplaceArguments;
 use crate::containers::{Asker, node_of};
-use crate::corpus::Corpus;
-use crate::counts::Counts;
-use crate::rig::{Rig, Role, Shape};
-use crate::stopwatch::{Stopwatch, wait_until, wait_until_every};
-use crate::workspace::{Profile, Workspace};
+use crate::corpus::{Corpus, parse_size};
 
 const BUCKET: &str = "replace";
 const OBJECT_BYTES: u64 = 3 << 20;
@@ -51,8 +50,25 @@ pub(crate) enum Part {
     Meta,
 }
 
+/// What `replace` runs.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Size of the data.
+    #[arg(long, default_value = "192MiB", value_parser = parse_size)]
+    bytes: u64,
+    /// Replace only this kind of node.
+    #[arg(long, value_enum)]
+    only: Option<Part>,
+    /// Directory for the cluster. Its old content is deleted first.
+    #[arg(long)]
+    dir: Option<PathBuf>,
+    /// Use this server binary instead of building one.
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+}
+
 /// Runs the tests. Returns true if all passed.
-pub(crate) fn run(workspace: &Workspace, arguments: &ReplaceArguments) -> Result<bool> {
+pub(crate) fn run(workspace: &Workspace, arguments: &Arguments) -> Result<bool> {
     let binary = workspace.given_or_built(arguments.binary.as_deref(), Profile::Release)?;
     let directory = arguments.dir.clone().unwrap_or_else(|| workspace.target("replace"));
     let mut counts = Counts::default();
@@ -72,18 +88,18 @@ pub(crate) fn run(workspace: &Workspace, arguments: &ReplaceArguments) -> Result
             ("FERROZONE_OM__LOG_SEGMENT", "256KiB"),
             ("RUST_LOG", "info"),
         ];
-        let shape = Shape { metas: 3, datanodes: REPLICAS, gateways: 2 };
-        let mut rig = Rig::create(&binary, &directory, shape, &settings)?;
-        rig.start_all()?;
-        for name in rig.names(Role::Datanode) {
-            rig.wait_ready(&name, READY)?;
+        let topology = Topology { metas: 3, datanodes: REPLICAS, gateways: 2 };
+        let mut cluster = Cluster::create(&binary, &directory, topology, &settings)?;
+        cluster.start_all()?;
+        for name in cluster.names(Role::Datanode) {
+            cluster.wait_ready(&name, READY)?;
         }
-        let mut stage = Stage::set(&rig, Asker { binary: &binary })?;
+        let mut stage = Stage::set(&cluster, Asker { binary: &binary })?;
         let outcome = match part {
-            Part::Datanode => stage.replace_datanode(&mut rig, arguments.bytes),
-            Part::Meta => stage.replace_meta(&mut rig, arguments.bytes / 4),
+            Part::Datanode => stage.replace_datanode(&mut cluster, arguments.bytes),
+            Part::Meta => stage.replace_meta(&mut cluster, arguments.bytes / 4),
         };
-        drop(rig);
+        drop(cluster);
         match outcome {
             Ok(()) => {
                 counts.passed += 1;
@@ -110,10 +126,10 @@ struct Stage<'a> {
 }
 
 impl<'a> Stage<'a> {
-    fn set(rig: &Rig, asker: Asker<'a>) -> Result<Self> {
+    fn set(cluster: &Cluster, asker: Asker<'a>) -> Result<Self> {
         let runtime = Runtime::new().context("start tokio")?;
         let clients: Result<Vec<S3Client>> =
-            rig.names(Role::Gateway).iter().map(|name| rig.client(name, 8)).collect();
+            cluster.names(Role::Gateway).iter().map(|name| cluster.client(name, 8)).collect();
         let clients = clients?;
         runtime.block_on(clients[0].create_bucket(BUCKET, None)).context("create the bucket")?;
         Ok(Self { asker, runtime, clients, written: Vec::new() })
@@ -138,30 +154,31 @@ impl<'a> Stage<'a> {
         Ok(())
     }
 
-    fn replace_datanode(&mut self, rig: &mut Rig, bytes: u64) -> Result<()> {
+    fn replace_datanode(&mut self, cluster: &mut Cluster, bytes: u64) -> Result<()> {
         self.write("before", bytes)?;
-        let lost = self.asker.datanodes(rig)?.into_iter().next().context("there are datanodes")?;
+        let lost =
+            self.asker.datanodes(cluster)?.into_iter().next().context("there are datanodes")?;
         let node = lost.node.clone();
-        rig.kill(&node)?;
-        rig.wipe(&node)?;
+        cluster.kill(&node);
+        cluster.wipe(&node)?;
         println!("datanode {node} is killed and its disks are wiped");
         self.write("meanwhile", bytes / 4)?;
 
         let watch = Stopwatch::start();
         println!("+ ferrozone server --config {node}/node.toml");
-        rig.start(&node)?;
-        rig.wait_ready(&node, READY)?;
+        cluster.start(&node)?;
+        cluster.wait_ready(&node, READY)?;
         let what = "the lost datanode given up";
         wait_until_every(LOOK_INTERVAL, what, READY, || {
-            let all = self.asker.datanodes(rig)?;
+            let all = self.asker.datanodes(cluster)?;
             Ok(all.iter().any(|one| one.id == lost.id && one.liveness == "dead").then_some(()))
         })?;
         println!("+ ferrozone admin datanode forget {node}");
-        let told = self.asker.admin(rig, &["datanode", "forget", &node])?;
+        let told = self.asker.admin(cluster, &["datanode", "forget", &node])?;
         print!("{told}");
 
-        let containers = self.asker.wait_whole(rig, REPLICAS, WHOLE)?;
-        let datanodes = self.asker.datanodes(rig)?;
+        let containers = self.asker.wait_whole(cluster, REPLICAS, WHOLE)?;
+        let datanodes = self.asker.datanodes(cluster)?;
         ensure!(
             datanodes.len() == REPLICAS,
             "there are {} datanodes: {datanodes:?}",
@@ -178,29 +195,29 @@ impl<'a> Stage<'a> {
         self.compare()?;
         let fresh = node_of(&datanodes, &fresh.id)?;
         let others: Vec<String> =
-            rig.names(Role::Datanode).into_iter().filter(|name| *name != fresh).collect();
+            cluster.names(Role::Datanode).into_iter().filter(|name| *name != fresh).collect();
         for name in &others {
-            rig.kill(name)?;
+            cluster.kill(name);
         }
         self.compare()?;
         println!("every byte is right through both gateways, read from the new datanode alone");
         for name in &others {
-            rig.start(name)?;
+            cluster.start(name)?;
         }
         for name in &others {
-            rig.wait_ready(name, READY)?;
+            cluster.wait_ready(name, READY)?;
         }
         self.write("after", bytes / 4)?;
         self.compare()
     }
 
-    fn replace_meta(&mut self, rig: &mut Rig, bytes: u64) -> Result<()> {
+    fn replace_meta(&mut self, cluster: &mut Cluster, bytes: u64) -> Result<()> {
         self.write("before", bytes)?;
-        let first = self.fill_log(rig)?;
+        let first = self.fill_log(cluster)?;
         println!("OM's log begins at entry {first}: a snapshot must do");
-        let lost = self.leader(rig, "om")?;
-        rig.kill(&lost)?;
-        rig.wipe(&lost)?;
+        let lost = self.leader(cluster, "om")?;
+        cluster.kill(&lost);
+        cluster.wipe(&lost)?;
         println!("meta node {lost}, which leads OM, is killed and its disks are wiped");
         self.write("meanwhile", bytes / 4)?;
 
@@ -210,38 +227,39 @@ impl<'a> Stage<'a> {
             "+ ferrozone cluster add-node --from cluster --host ... --roles om,scm,admin --name \
              {fresh}"
         );
-        let config = rig.add_in_place_of(&lost, &fresh, "om,scm,admin")?;
-        rig.start(&fresh)?;
+        let config = cluster.add_in_place_of(&lost, &fresh, "om,scm,admin")?;
+        cluster.start(&fresh)?;
         println!("+ ferrozone admin replace-node {lost} {fresh}/node.toml");
-        let told = self.asker.admin(rig, &["replace-node", &lost, &config.to_string_lossy()])?;
+        let told =
+            self.asker.admin(cluster, &["replace-node", &lost, &config.to_string_lossy()])?;
         print!("{told}");
         for group in ["om", "scm"] {
-            self.check_group(rig, group, &lost, &fresh)?;
+            self.check_group(cluster, group, &lost, &fresh)?;
         }
         println!("both groups whole after {:.1} s", watch.elapsed().as_secs_f64());
         self.compare()?;
 
         // With one of the old nodes down, there is no majority without the new one.
-        let other = rig
+        let other = cluster
             .names(Role::Meta)
             .into_iter()
             .find(|name| *name != fresh)
             .context("another meta node")?;
-        rig.kill(&other)?;
+        cluster.kill(&other);
         self.write("with the new voter", bytes / 4)?;
         self.compare()?;
-        rig.start(&other)?;
-        rig.wait_ready(&other, READY)?;
+        cluster.start(&other)?;
+        cluster.wait_ready(&other, READY)?;
         println!("every byte is right; with {other} down too, writes went on: the new voter votes");
         Ok(())
     }
 
-    fn group(&self, rig: &Rig, group: &str) -> Result<Value> {
-        self.asker.json(rig, &[group, "members"])
+    fn group(&self, cluster: &Cluster, group: &str) -> Result<Value> {
+        self.asker.json(cluster, &[group, "members"])
     }
 
     /// Writes small keys until OM's log has dropped its beginning. Returns its first index.
-    fn fill_log(&self, rig: &Rig) -> Result<u64> {
+    fn fill_log(&self, cluster: &Cluster) -> Result<u64> {
         let client = &self.clients[0];
         for number in 0..KEYS_MAX {
             let payload = Payload::from(Bytes::from_static(b"small"));
@@ -250,7 +268,7 @@ impl<'a> Stage<'a> {
                 .block_on(client.put_object(BUCKET, &key, payload))
                 .with_context(|| format!("put {key}"))?;
             if number % 500 == 499 {
-                let first = self.group(rig, "om")?["log_first_index"]
+                let first = self.group(cluster, "om")?["log_first_index"]
                     .as_u64()
                     .context("log_first_index")?;
                 if first > 1 {
@@ -261,9 +279,9 @@ impl<'a> Stage<'a> {
         anyhow::bail!("OM's log keeps its first entry after {KEYS_MAX} keys")
     }
 
-    fn leader(&self, rig: &Rig, group: &str) -> Result<String> {
+    fn leader(&self, cluster: &Cluster, group: &str) -> Result<String> {
         wait_until("a leader", READY, || {
-            let shown = self.group(rig, group)?;
+            let shown = self.group(cluster, group)?;
             let members = shown["members"].as_array().context("a group has members")?;
             let leads = members.iter().find(|member| member["is_leader"] == true);
             Ok(leads.and_then(|member| member.pointer("/member/node")?.as_str().map(str::to_owned)))
@@ -272,10 +290,10 @@ impl<'a> Stage<'a> {
 
     /// Waits until the group has three voters that answer and have all entries. One must be `fresh`
     /// and none `lost`.
-    fn check_group(&self, rig: &Rig, group: &str, lost: &str, fresh: &str) -> Result<()> {
+    fn check_group(&self, cluster: &Cluster, group: &str, lost: &str, fresh: &str) -> Result<()> {
         let mut seen = Value::Null;
         let waited = wait_until_every(LOOK_INTERVAL, &format!("{group} whole"), READY, || {
-            seen = self.group(rig, group)?;
+            seen = self.group(cluster, group)?;
             let members = seen["members"].as_array().context("a group has members")?;
             let names: Vec<&str> = members
                 .iter()

@@ -8,7 +8,7 @@
 //! Names are scattered over the bucket, like the names of many writers. In ascending order the tree
 //! would grow only at one edge, which is cheaper than the case to be measured.
 //!
-//! Not here: the processes (`crate::rig`), their processor time (`cost`).
+//! Not here: the processes (`harness`), their processor time (`cost`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +18,7 @@ use anyhow::{Context, Result, ensure};
 use client::http::{OmStub, Transport};
 use client::service::call_om;
 use client::session::Session;
+use harness::{Cluster, Role, Stopwatch};
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 use wire::block::{BlockEntry, Replication};
@@ -31,9 +32,6 @@ use wire::om::{
     LookupKey, StorageClass, TakeLoan, UserId, WriteCondition, WriteContext,
 };
 use wire::operator::GetGroup;
-
-use crate::rig::{Rig, Role};
-use crate::stopwatch::Stopwatch;
 
 /// Size of a key in bytes, as for a PUT of 4 KiB.
 const KEY_BYTES: u64 = 4096;
@@ -98,18 +96,22 @@ pub(super) struct OmLoad {
 
 impl OmLoad {
     /// Makes the bucket through a gateway and opens a session.
-    pub(super) async fn open(rig: &Rig, clients: usize, replication: Replication) -> Result<Self> {
-        let gateway = &rig.names(Role::Gateway)[0];
-        let s3 = rig.client(gateway, 1)?;
+    pub(super) async fn open(
+        cluster: &Cluster,
+        clients: usize,
+        replication: Replication,
+    ) -> Result<Self> {
+        let gateway = &cluster.names(Role::Gateway)[0];
+        let s3 = cluster.client(gateway, 1)?;
         s3.create_bucket(BUCKET, None).await.context("create the bucket")?;
-        let transport = rig.transport()?;
-        let session = Session::open(rig.om(&transport)?).await.context("open a session")?;
+        let transport = cluster.transport()?;
+        let session = Session::open(cluster.om(&transport)?).await.context("open a session")?;
         let name = BucketName::new(BUCKET).context("the bucket's name")?;
         let bucket = session
             .call(GetBucket { name, authority: Authority::default() })
             .await
             .context("look at the bucket")?;
-        let (access_key, _) = rig.access_key()?;
+        let (access_key, _) = cluster.access_key()?;
         let scope = ["20260101", "us-east-1", "s3"].map(str::to_owned);
         let [day, region, service] = scope;
         let signing = session
@@ -146,8 +148,8 @@ impl OmLoad {
     }
 
     /// Returns the node whose replica of OM leads.
-    pub(super) async fn leader(&self, rig: &Rig) -> Result<String> {
-        for node in rig.nodes().iter().filter(|node| node.role == Role::Meta) {
+    pub(super) async fn leader(&self, cluster: &Cluster) -> Result<String> {
+        for node in cluster.nodes().iter().filter(|node| node.role == Role::Meta) {
             let group = call_om(&self.stub(&node.internal)?, GetGroup {})
                 .await
                 .context("ask for the group")?;

@@ -1,0 +1,182 @@
+//! The program under test, its server processes, and the output of its commands.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+
+use crate::stopwatch::wait_until;
+
+/// Maximum time for a server to start. A debug build on a busy machine needs much less.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Variables of the caller's environment that would change what a test sees.
+const REMOVED_VARIABLES: [&str; 4] =
+    ["FERROZONE_CONFIG", "FERROZONE_ROOT_USER", "FERROZONE_ROOT_PASSWORD", "RUST_LOG"];
+
+/// A path, or a temporary directory that is deleted when its owner is dropped.
+pub(crate) type Directory = Box<dyn AsRef<Path> + Send + Sync>;
+
+/// A `ferrozone` binary and the settings of its servers.
+#[derive(Debug, Clone)]
+pub struct Program {
+    binary: PathBuf,
+    settings: Vec<(String, String)>,
+}
+
+impl Program {
+    /// Describes a program whose servers get `settings` as environment variables.
+    pub fn new(binary: &Path, settings: &[(&str, &str)]) -> Self {
+        let settings = settings.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+        Self { binary: binary.to_owned(), settings }
+    }
+
+    /// Returns a command that runs the program.
+    pub fn command(&self) -> Command {
+        self.command_under(&[])
+    }
+
+    /// Returns the command `ferrozone server`. `wrapper` is empty, or a program such as strace with
+    /// its arguments.
+    pub(crate) fn server(&self, wrapper: &[&str]) -> Command {
+        let mut command = self.command_under(wrapper);
+        command.arg("server").envs(self.settings.iter().cloned());
+        command
+    }
+
+    fn command_under(&self, wrapper: &[&str]) -> Command {
+        let mut command = Command::new(wrapper.first().map_or(self.binary.as_path(), Path::new));
+        if let [_, arguments @ ..] = wrapper {
+            command.args(arguments).arg(&self.binary);
+        }
+        for name in REMOVED_VARIABLES {
+            command.env_remove(name);
+        }
+        command
+    }
+}
+
+/// A server process. Dropping it kills the process.
+#[derive(Debug)]
+pub struct Process {
+    child: Child,
+    endpoints: PathBuf,
+    /// The file that its output is appended to.
+    pub log: PathBuf,
+}
+
+impl Process {
+    /// Starts a server whose data directory is `data`.
+    pub(crate) fn spawn(command: &mut Command, data: &Path, log: PathBuf) -> Result<Self> {
+        // The file of an earlier start would say that this server listens already.
+        let endpoints = data.join("endpoints.json");
+        if endpoints.exists() {
+            std::fs::remove_file(&endpoints).context("remove the old endpoints.json")?;
+        }
+
+        let file = File::options().create(true).append(true).open(&log).context("open the log")?;
+        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        let child = command.spawn().with_context(|| format!("start {command:?}"))?;
+        Ok(Self { child, endpoints, log })
+    }
+
+    /// Returns the process id.
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Returns the exit code if the process has ended. It is -1 after a signal.
+    pub fn exit_code(&mut self) -> Option<i32> {
+        let status = self.child.try_wait().expect("the process is our child")?;
+        Some(status.code().unwrap_or(-1))
+    }
+
+    /// Returns what the server has printed so far.
+    pub fn read_log(&self) -> String {
+        std::fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    /// Waits until the server has started. Returns its `endpoints.json`.
+    pub(crate) fn wait_started(&mut self) -> Result<Value> {
+        wait_until(&self.endpoints.display().to_string(), START_TIMEOUT, || {
+            if let Some(code) = self.exit_code() {
+                bail!("the server ended with code {code}:\n{}", self.read_log());
+            }
+            let text = std::fs::read(&self.endpoints).unwrap_or_default();
+            Ok(serde_json::from_slice(&text).ok())
+        })
+    }
+
+    /// Sends SIGKILL and waits for the end of the process.
+    pub(crate) fn kill(&mut self) {
+        // Both fail only if the process has ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+/// Returns the resident memory of a process in bytes.
+pub fn resident_bytes(pid: u32) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
+        .context("read the server's memory")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
+    let kib: u64 = line.trim().trim_end_matches("kB").trim().parse().context("parse VmRSS")?;
+    Ok(kib * 1024)
+}
+
+/// Runs a command that must succeed. Returns its standard output.
+pub(crate) fn stdout_of(command: &mut Command) -> Result<Vec<u8>> {
+    let output = command.output().with_context(|| format!("run {command:?}"))?;
+    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(output.stdout)
+}
+
+/// The exit code and output of a command, with assertions for tests.
+#[derive(Debug)]
+pub struct Output {
+    /// The exit code.
+    pub code: i32,
+    /// The standard output.
+    pub out: String,
+    /// The standard error.
+    pub err: String,
+}
+
+impl Output {
+    /// Runs a command. Panics if it cannot start, is killed, or prints something other than text.
+    pub fn of(command: &mut Command) -> Self {
+        let output = command.stdin(Stdio::null()).output().expect("the command starts");
+        let code = output.status.code().expect("no signal ends the command");
+        let text = |bytes| String::from_utf8(bytes).expect("the command prints text");
+        Self { code, out: text(output.stdout), err: text(output.stderr) }
+    }
+
+    /// Checks that the command succeeded and returns its standard output.
+    #[track_caller]
+    pub fn good(self) -> String {
+        assert_eq!(self.code, 0, "{}{}", self.out, self.err);
+        self.out
+    }
+
+    /// Checks that the command succeeded and returns its standard output as JSON.
+    #[track_caller]
+    pub fn json(self) -> Value {
+        serde_json::from_str(&self.good()).expect("the command prints JSON")
+    }
+
+    /// Checks that the command failed with `code` and returns its standard error.
+    #[track_caller]
+    pub fn refused(self, code: i32) -> String {
+        assert_eq!(self.code, code, "{}{}", self.out, self.err);
+        self.err
+    }
+}

@@ -1,5 +1,4 @@
-//! Backups of the metadata: serves them to operators, saves them in files, and restores directories
-//! from them.
+//! Backups of the metadata: saves them in files, and restores directories from them.
 //!
 //! ```text
 //!   ferrozone admin om backup FILE  --> admin API of a node with OM --> the replica's rows --> FILE, whole or not at all
@@ -15,38 +14,16 @@
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use admin::{BackupStream, Backups};
 use anyhow::Context;
 use clap::Args;
 use consensus::BackupInfo;
-use meta::OmConfig;
-use scm::ScmConfig;
+use node::config::Config;
+use node::identity::Cluster;
+use node::{Unusable, offline};
 
-use crate::config::Config;
 use crate::fresh_file::FreshFile;
-use crate::identity::Cluster;
 use crate::reach::Api;
-use crate::roles::{om_config, restored_place, scm_config};
-use crate::server::Unusable;
-use crate::topology::Group;
-
-/// The replicas of this process.
-pub(crate) struct LocalBackups {
-    pub(crate) om: Option<Arc<meta::Om>>,
-    pub(crate) scm: Option<Arc<scm::Scm>>,
-}
-
-impl Backups for LocalBackups {
-    fn begin(&self, group: &str) -> Option<BackupStream> {
-        match group {
-            "om" => self.om.as_ref().map(|om| om.backup()),
-            "scm" => self.scm.as_ref().map(|scm| scm.backup()),
-            _ => None,
-        }
-    }
-}
 
 /// Saves a group's backup in `file`, which must not exist. Returns its length.
 pub(crate) async fn keep(api: &Api, group: &str, file: &Path) -> anyhow::Result<u64> {
@@ -91,14 +68,10 @@ pub(crate) fn restore(args: &RestoreArgs) -> anyhow::Result<String> {
         format!("the backup's cluster key is needed: put cluster.json at {}", file.display())
     })?;
     // Restore SCM first, because OM's rows refer to its containers.
-    let scm_config =
-        ScmConfig { place: restored_place(&config, Group::Scm)?, ..scm_config(&config, &cluster) };
+    let scm_config = offline::scm_config(&config, &cluster)?;
     let scm = scm::restore(&scm_config, &mut open(&args.scm)?);
     let scm = scm.with_context(|| format!("restore SCM from {}", args.scm.display()))?;
-    let om_config = OmConfig {
-        place: restored_place(&config, Group::Om)?,
-        ..om_config(&config, &cluster, cluster.key()?)?
-    };
+    let om_config = offline::om_config(&config, &cluster)?;
     let om = meta::restore(&om_config, &mut open(&args.om)?);
     let om = om.with_context(|| format!("restore OM from {}", args.om.display()))?;
     Ok(tell(&om, &scm))

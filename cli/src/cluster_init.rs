@@ -31,15 +31,15 @@ use std::str::FromStr;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
+use node::config::{Config, MetaNode, Replicas, Role};
+use node::files::{read_json, write_json};
+use node::identity::{Cluster, Credentials};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use wire::host::HostPort;
 
 use crate::certificates::{Authority, write_private};
-use crate::config::{Config, Replicas};
 use crate::fresh_file::FreshDirectory;
-use crate::identity::{Cluster, Credentials, read_json, write_json};
-use crate::topology::{MetaNode, Role};
 
 /// Default port of the internal listener. S3 is then on 9000 and the operators' port on 9001, as
 /// without a cluster.
@@ -590,7 +590,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::topology::Group;
+    use node::config::Group;
 
     #[derive(Parser)]
     struct Program {

@@ -12,29 +12,18 @@ mod backup;
 mod bench;
 mod certificates;
 mod cluster_init;
-mod config;
-mod console;
-mod contacts;
 mod data_dir;
 mod doctor;
 mod env;
-mod foreign_data;
 mod fresh_file;
-mod identity;
-mod lived;
 mod manual;
-mod notify;
 mod reach;
-mod roles;
 mod s3_cli;
-mod s3_trust;
 mod salvage;
 mod server;
 mod sh_cli;
 mod show;
 mod top;
-mod topology;
-mod vault;
 
 use std::process::ExitCode;
 
@@ -122,7 +111,7 @@ fn main() -> ExitCode {
     };
     outcome.unwrap_or_else(|error| {
         eprintln!("ferrozone: {error:#}");
-        match (error.downcast_ref::<server::Unusable>(), error.downcast_ref::<reach::Refusal>()) {
+        match (error.downcast_ref::<node::Unusable>(), error.downcast_ref::<reach::Refusal>()) {
             (Some(_), _) => ExitCode::from(EXIT_CONFIG),
             (_, Some(refusal)) => ExitCode::from(refusal.exit_code()),
             _ => ExitCode::FAILURE,

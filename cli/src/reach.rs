@@ -24,15 +24,16 @@ use client::http::tls::{Stream, Trust};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
+use node::Endpoints;
+use node::config::Config;
+use node::files::read_json;
+use node::identity::Cluster;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use wire::cluster_key::ClusterKey;
 
-use crate::config::Config;
 use crate::data_dir::DATA_DIR_DEFAULT;
-use crate::env::Endpoints;
-use crate::identity::{Cluster, read_json};
 
 /// Maximum size of an answer in bytes. A page of a thousand containers takes about a MiB.
 const ANSWER_BYTES_MAX: usize = 16 << 20;

@@ -15,15 +15,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use clap::Args;
-use meta::{OmConfig, StoppedOm};
-use scm::{ScmConfig, StoppedScm};
+use meta::StoppedOm;
+use node::config::Config;
+use node::identity::Cluster;
+use node::{Unusable, offline};
+use scm::StoppedScm;
 
-use crate::config::Config;
 use crate::data_dir::DataDirArgs;
-use crate::identity::Cluster;
-use crate::roles::{om_config, restored_place, scm_config};
-use crate::server::Unusable;
-use crate::topology::Group;
 
 /// Maximum number of lost changes that are listed.
 const LISTED_MAX: usize = 100;
@@ -53,12 +51,8 @@ pub(crate) fn run(args: &SalvageArgs) -> anyhow::Result<String> {
             bail!("{} does not exist: is its disk mounted?", dir.display());
         }
     }
-    let om_config = OmConfig {
-        place: restored_place(&config, Group::Om)?,
-        ..om_config(&config, &cluster, cluster.key()?)?
-    };
-    let scm_config =
-        ScmConfig { place: restored_place(&config, Group::Scm)?, ..scm_config(&config, &cluster) };
+    let om_config = offline::om_config(&config, &cluster)?;
+    let scm_config = offline::scm_config(&config, &cluster)?;
     let om = StoppedOm::open(&om_config).context("look at OM")?;
     let scm = StoppedScm::open(&scm_config).context("look at SCM")?;
     if om.damage().is_none() && scm.damage().is_none() {

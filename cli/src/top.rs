@@ -139,7 +139,7 @@ fn requests(activity: &Activity) -> String {
 /// Draws over the former screen, without a moment in which it is empty. Lines that do not fit are
 /// cut.
 fn draw(text: &str) -> anyhow::Result<()> {
-    let (rows, columns) = ::console::Term::stdout().size();
+    let (rows, columns) = console::Term::stdout().size();
     let mut screen = "\x1b[H".to_owned();
     for line in text.lines().take(usize::from(rows.max(2)) - 1) {
         screen.extend(printable(line).chars().take(usize::from(columns.max(1))));

@@ -2,7 +2,7 @@
 //! API.
 //!
 //! ```text
-//!   browser -> api: same site? session? -> sign with the user's keys -> doors: the gateway, or the admin API
+//!   browser -> api: same site? session? -> sign with the user's keys -> backend: the gateway, or the admin API
 //! ```
 //!
 //! * `routes`: the table of routes, and the path that every request takes.
@@ -24,7 +24,7 @@
 //!   Neither works alone.
 //! * No object is shown as a page or run as a script of the console, whatever it says of itself.
 //!
-//! Not here: the listener (the caller serves the router), S3 and the admin API ([`Doors`] leads
+//! Not here: the listener (the caller serves the router), S3 and the admin API ([`Backend`] leads
 //! there).
 
 mod docs;
@@ -44,9 +44,9 @@ use axum::response::Response;
 pub use routes::{ROUTES, Route, SIGN_IN, router};
 pub use session::CONSOLE_HEADER;
 
-/// The ways from the console to what it shows.
+/// The services to which the console passes requests.
 #[async_trait]
-pub trait Doors: Send + Sync {
+pub trait Backend: Send + Sync {
     /// Answers a signed S3 request as the S3 port does. `peer` is the other end of the browser's
     /// connection.
     async fn s3(&self, request: Request, peer: IpAddr) -> Response;

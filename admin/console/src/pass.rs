@@ -78,7 +78,7 @@ pub(crate) async fn s3(console: &Console, call: Call) -> Answer {
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = target.into();
     *request.headers_mut() = headers;
-    let mut answer = console.doors.s3(request, call.peer).await;
+    let mut answer = console.backend.s3(request, call.peer).await;
     disarm(&head.method, answer.headers_mut());
     Ok(answer)
 }
@@ -120,7 +120,7 @@ pub(crate) async fn admin(console: &Console, call: Call) -> Answer {
     let target = target_of(call.request.uri())?;
     let mut question = Request::new(Body::empty());
     *question.uri_mut() = Uri::from_static("/api/v1/challenge");
-    let challenge = console.doors.admin(question).await;
+    let challenge = console.backend.admin(question).await;
     let challenge = to_bytes(challenge.into_body(), CHALLENGE_BYTES_MAX).await.unwrap_or_default();
     let joint = if target.query().is_some() { '&' } else { '?' };
     let target = format!("{target}{joint}challenge={}", String::from_utf8_lossy(&challenge));
@@ -142,7 +142,7 @@ pub(crate) async fn admin(console: &Console, call: Call) -> Answer {
     // If there is no admin API here, its answer to the question was a text that is no part of a
     // URL.
     *request.uri_mut() = target.parse().map_err(|_| Refusal::Unavailable)?;
-    Ok(console.doors.admin(request).await)
+    Ok(console.backend.admin(request).await)
 }
 
 /// Splits the query of a request into its beginning and the ticket at its end, if there is one.

@@ -30,7 +30,7 @@ use serde::de::DeserializeOwned;
 use crate::keys::Keys;
 use crate::refusal::Refusal;
 use crate::session::{CONSOLE_HEADER, Session, Sessions};
-use crate::{Doors, Settings, docs, files, pass};
+use crate::{Backend, Settings, docs, files, pass};
 
 /// The only route that needs no session: `{access_key, secret_key}`.
 pub const SIGN_IN: (Method, &str) = (Method::POST, "/api/session");
@@ -90,7 +90,7 @@ pub const ROUTES: &[Route] = &[
 
 /// What all requests share.
 pub(crate) struct Console {
-    pub(crate) doors: Arc<dyn Doors>,
+    pub(crate) backend: Arc<dyn Backend>,
     pub(crate) settings: Settings,
     sessions: Sessions,
 }
@@ -103,8 +103,8 @@ pub(crate) struct Call {
 }
 
 /// Serves the console.
-pub fn router(doors: Arc<dyn Doors>, settings: Settings) -> Router {
-    let console = Arc::new(Console { doors, settings, sessions: Sessions::default() });
+pub fn router(backend: Arc<dyn Backend>, settings: Settings) -> Router {
+    let console = Arc::new(Console { backend, settings, sessions: Sessions::default() });
     Router::new().fallback(move |request: Request| answer(console.clone(), request))
 }
 
@@ -212,7 +212,7 @@ async fn sign_in(console: &Console, peer: IpAddr, request: Request) -> Answer {
     let mut check = Request::new(Body::empty());
     keys.sign("GET", "/", check.headers_mut(), SignableBody::empty())?;
     pass::copy_forwarded(&head.headers, check.headers_mut());
-    let answer = console.doors.s3(check, peer).await;
+    let answer = console.backend.s3(check, peer).await;
     match answer.status() {
         StatusCode::OK => {}
         StatusCode::FORBIDDEN => {

@@ -15,7 +15,7 @@ use http::header::{AUTHORIZATION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, COOKIE,
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use tower::ServiceExt;
-use web_console::{CONSOLE_HEADER, Doors, ROUTES, SIGN_IN, Settings, router};
+use web_console::{Backend, CONSOLE_HEADER, ROUTES, SIGN_IN, Settings, router};
 
 const SECRET: &str = "a-secret-that-nobody-sees";
 
@@ -26,7 +26,7 @@ struct Fake {
 }
 
 #[async_trait]
-impl Doors for Fake {
+impl Backend for Fake {
     async fn s3(&self, request: Request, _: IpAddr) -> Response {
         let (head, body) = request.into_parts();
         let proof = head.headers[AUTHORIZATION].to_str().unwrap().to_owned();

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use admin::view::{KeyList, Loss};
 use clap::Subcommand;
+use node::config::Span;
 use serde_json::{Value, json};
 use wire::clock::{self, UnixMs};
 use wire::operator::{DatanodeInfo, LivenessInfo, OperationalInfo, RepairInfo};
 
 use super::{Screen, escape, word};
-use crate::config::Span;
 use crate::reach::Refusal;
 use crate::show::{count, fields, short, size, span, table, until};
 

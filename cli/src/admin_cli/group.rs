@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::{Subcommand, ValueEnum};
+use node::config::Group;
 use serde_json::json;
 use wire::block::Replication;
 use wire::clock::{self, UnixMs};
@@ -14,7 +15,6 @@ use super::membership::{self, NewPeer, Patience};
 use super::{Screen, word};
 use crate::reach::read;
 use crate::show::{ago, count, fields, replicas, size, table, time};
-use crate::topology::Group;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum GroupCommand {

@@ -22,13 +22,13 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
+use node::config::{Config, Span};
+use node::identity::Cluster;
 use serde_json::json;
 use wire::group::{GroupInfo, Member, MemberInfo, MemberRole};
 
 use super::Screen;
 use super::group::{Service, group_text};
-use crate::config::{Config, Span};
-use crate::identity::Cluster;
 use crate::reach::Refusal;
 
 /// Time between two checks of a replica that catches up.

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use http_client::Trust;
 use s3_client::{Config, Credentials, Endpoint, Error, ListRequest, PayloadMode, S3Client};
 
 use super::content::{Check, Content};
 use super::stats::{Done, Failure};
 use super::{BenchArgs, PayloadArg};
 use crate::reach::authority;
-use crate::s3_trust::S3Trust;
 
 /// Number of keys per page of a listing.
 const LIST_KEYS: u32 = 1000;
@@ -47,8 +47,7 @@ pub(super) fn settings(args: &BenchArgs) -> anyhow::Result<Settings> {
         args.endpoint.iter().map(|endpoint| endpoint.parse()).collect::<Result<_, _>>()?;
     let mut config = Config::new(endpoints.first().context("--endpoint is empty")?.clone());
     if endpoints.iter().any(Endpoint::is_https) {
-        config.secure =
-            Some(Arc::new(S3Trust::open(&authority(args.ca.clone(), None, None)?, None)?));
+        config.tls = Some(Trust::open(&authority(args.ca.clone(), None, None)?, None)?);
     }
     // A retry would hide a failure and lengthen a latency.
     config.attempts = 1;

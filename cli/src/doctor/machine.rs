@@ -9,15 +9,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use client::http::tls::{Tls, TlsFiles};
+use node::config::{Config, Role};
 use platform::open_files;
 use rustix::fs::{statfs, statvfs};
 use tokio::time::Instant;
 use x509_parser::pem::Pem;
 
 use super::Finding;
-use crate::config::Config;
 use crate::show::{size, span};
-use crate::topology::Role;
 
 /// Number of syncs that are measured on each disk.
 const SYNCS: usize = 20;

@@ -15,9 +15,9 @@ mod network;
 use std::process::ExitCode;
 
 use clap::Args;
+use node::config::Config;
 use serde::Serialize;
 
-use crate::config::Config;
 use crate::reach::{Api, ReachArgs};
 use crate::show::printable;
 

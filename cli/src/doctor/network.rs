@@ -13,16 +13,15 @@ use http::header::{DATE, HOST};
 use http_body_util::Empty;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
+use node::Endpoints;
+use node::config::{Config, MetaNode};
+use node::files::read_json;
 use s3_client::{Credentials, S3Client};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Finding;
-use crate::config::Config;
-use crate::env::Endpoints;
-use crate::identity::read_json;
 use crate::s3_cli::client_of;
-use crate::topology::MetaNode;
 
 /// How long another node may take to answer.
 const DEADLINE: Duration = Duration::from_secs(5);

@@ -36,14 +36,14 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use clap::Args;
 use futures_util::TryStreamExt;
-use s3_client::{Config, Credentials, Endpoint, ListRequest, S3Client, Secure, Versioning};
+use http_client::{ClientTls, Trust};
+use node::Endpoints;
+use node::files::read_json;
+use s3_client::{Config, Credentials, Endpoint, ListRequest, S3Client, Versioning};
 
 use self::address::{Address, S3Address};
 use crate::data_dir::DATA_DIR_DEFAULT;
-use crate::env::Endpoints;
-use crate::identity::read_json;
 use crate::reach::{authority, certified_name};
-use crate::s3_trust::S3Trust;
 use crate::show::{printable, size};
 
 pub(crate) use self::copy::{CpArgs, MvArgs};
@@ -141,11 +141,11 @@ pub(crate) fn client_of(
     key_file: Option<&Path>,
 ) -> anyhow::Result<(S3Client, String)> {
     let endpoint: Endpoint = url.parse()?;
-    let secure: Option<Arc<dyn Secure>> = match endpoint.is_https() {
+    let tls: Option<Arc<dyn ClientTls>> = match endpoint.is_https() {
         true => {
             let authority = authority(ca, None, key_file)?;
             let address = url.parse().with_context(|| format!("read the address {url}"))?;
-            Some(Arc::new(S3Trust::open(&authority, Some(certified_name(&address, None)?))?))
+            Some(Trust::open(&authority, Some(certified_name(&address, None)?))?)
         }
         false => None,
     };
@@ -154,7 +154,7 @@ pub(crate) fn client_of(
     let config = Config {
         credentials: Some(credentials),
         region: region.clone(),
-        secure,
+        tls,
         connections: CONNECTIONS,
         ..defaults
     };

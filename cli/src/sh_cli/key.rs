@@ -15,23 +15,22 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use futures_util::TryStreamExt;
+use http_client::{ClientTls, Trust};
 use jiff::Timestamp;
-use s3_client::{
-    Config as S3Config, Endpoint, ListRequest, Payload, PayloadMode, S3Client, Secure,
-};
+use node::Endpoints;
+use node::config::Config;
+use node::files::read_json;
+use node::identity::Credentials;
+use s3_client::{Config as S3Config, Endpoint, ListRequest, Payload, PayloadMode, S3Client};
 use serde_json::json;
 use tokio_util::io::ReaderStream;
 use wire::names::S3_VOLUME;
 
 use self::versions::{Choice, PlaceArgs};
 use super::parts;
-use crate::config::Config;
-use crate::env::Endpoints;
 use crate::fresh_file::FreshFile;
-use crate::identity::{Credentials, read_json};
 use crate::reach::{ReachArgs, Refusal, authority, certified_name};
 use crate::s3_cli::write_out;
-use crate::s3_trust::S3Trust;
 use crate::show::{fields, size, table};
 
 /// Maximum size of one PUT in S3.
@@ -197,7 +196,7 @@ fn client(reach: &ReachArgs) -> anyhow::Result<S3Client> {
     let endpoints: Option<Endpoints> = read_json(&Endpoints::file(data_dir))?;
     let (s3, region) = match (&config, endpoints) {
         (_, Some(endpoints)) if !endpoints.s3.is_empty() => (endpoints.s3, endpoints.region),
-        (Some(config), _) if config.has_role(crate::topology::Role::Gateway) => {
+        (Some(config), _) if config.has_role(node::config::Role::Gateway) => {
             let scheme = if config.s3.certificate.is_some() { "https" } else { "http" };
             (format!("{scheme}://{}", config.s3.address), config.s3.region.clone())
         }
@@ -215,18 +214,18 @@ fn client(reach: &ReachArgs) -> anyhow::Result<S3Client> {
         None => Endpoints::credentials(data_dir)?,
     };
     let endpoint: Endpoint = s3.parse().map_err(|error| anyhow::anyhow!("S3 at {s3}: {error}"))?;
-    let secure: Option<Arc<dyn Secure>> = match endpoint.is_https() {
+    let tls: Option<Arc<dyn ClientTls>> = match endpoint.is_https() {
         true => {
             let key_file = reach.key_file(config.as_ref());
             let authority = authority(reach.ca.clone(), config.as_ref(), Some(&key_file))?;
             let address = s3.parse().with_context(|| format!("S3 at {s3}"))?;
             let name = certified_name(&address, config.as_ref())?;
-            Some(Arc::new(S3Trust::open(&authority, Some(name))?))
+            Some(Trust::open(&authority, Some(name))?)
         }
         false => None,
     };
     Ok(S3Client::new(S3Config {
-        secure,
+        tls,
         credentials: Some(s3_client::Credentials::new(
             credentials.access_key,
             credentials.secret_key,

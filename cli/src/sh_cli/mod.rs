@@ -15,11 +15,11 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
+use node::config::Size;
 use serde_json::Value;
 use wire::operator::Quota;
 
 use crate::admin_cli::Screen;
-use crate::config::Size;
 use crate::reach::{Api, EXIT_CODES, ReachArgs};
 
 /// Arguments of `ferrozone sh`.

@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use futures_util::future::try_join_all;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderValue, Method, Request};
+use http_body_util::BodyExt;
+use http_client::{Body, ClientTls, Endpoint, Response};
 
 use crate::body::Payload;
 use crate::encode;
-use crate::endpoint::Endpoint;
 use crate::error::Error;
-use crate::pool::{Pool, Response};
-use crate::secure::Secure;
 use crate::sign::{Credentials, EMPTY_SHA256, Signer, UNSIGNED_PAYLOAD};
 use crate::xml;
 
@@ -42,10 +42,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Maximum length of an error document in bytes. Real ones have about a kilobyte.
 const ERROR_BYTES_MAX: usize = 1 << 20;
 
-/// A payload longer than this may still be in transit when an early error arrives. Its connection
-/// is not reused.
-const EARLY_ERROR_BYTES: u64 = 64 << 10;
-
 /// Whether the signature covers bodies in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PayloadMode {
@@ -65,8 +61,8 @@ pub struct Config {
     /// The region named in the signature.
     pub region: String,
     /// TLS for an `https` endpoint, which is refused without it.
-    pub secure: Option<Arc<dyn Secure>>,
-    /// Maximum number of connections.
+    pub tls: Option<Arc<dyn ClientTls>>,
+    /// Maximum number of connections in use at once.
     pub connections: usize,
     /// Whether bodies are signed.
     pub payload: PayloadMode,
@@ -86,7 +82,7 @@ impl Config {
             endpoint,
             credentials: None,
             region: REGION_DEFAULT.into(),
-            secure: None,
+            tls: None,
             connections: CONNECTIONS_DEFAULT,
             payload: PayloadMode::Signed,
             attempts: ATTEMPTS_DEFAULT,
@@ -103,7 +99,7 @@ pub struct S3Client {
 }
 
 struct Inner {
-    pool: Arc<Pool>,
+    http: http_client::Client,
     signer: Option<Signer>,
     payload: PayloadMode,
     attempts: u32,
@@ -154,28 +150,34 @@ impl<'a> Call<'a> {
 impl S3Client {
     /// Makes a client. It does not connect yet.
     pub fn new(config: Config) -> Self {
-        let Config {
-            endpoint, credentials, region, secure, connections, payload, attempts, ..
-        } = config;
-        let pool = Pool::new(
-            endpoint,
-            secure,
-            connections,
-            config.connect_timeout,
-            config.response_timeout,
-        );
+        let Config { endpoint, credentials, region, tls, connections, payload, attempts, .. } =
+            config;
+        let settings = http_client::Config {
+            tls,
+            requests_max: connections,
+            connect_timeout: config.connect_timeout,
+            response_timeout: config.response_timeout,
+        };
+        let http = http_client::Client::new(endpoint, settings);
         let signer = credentials.map(|credentials| Signer::new(credentials, region));
-        Self { inner: Arc::new(Inner { pool, signer, payload, attempts: attempts.max(1) }) }
+        Self { inner: Arc::new(Inner { http, signer, payload, attempts: attempts.max(1) }) }
     }
 
-    /// Opens `count` connections now, or fewer if the configuration allows fewer.
+    /// Opens `count` connections in advance. The pool connects only for a request, so this sends
+    /// as many anonymous `HEAD /` at once, and accepts any response.
     pub async fn connect(&self, count: usize) -> Result<(), Error> {
-        self.inner.pool.open(count).await
+        let probes = (0..count).map(|_| {
+            let mut request = Request::new(Body::default());
+            *request.method_mut() = Method::HEAD;
+            self.inner.http.send(request)
+        });
+        try_join_all(probes).await?;
+        Ok(())
     }
 
     /// Returns the address of the server.
     pub fn endpoint(&self) -> &Endpoint {
-        self.inner.pool.endpoint()
+        self.inner.http.endpoint()
     }
 
     /// Returns whether requests are signed.
@@ -223,7 +225,7 @@ impl S3Client {
         loop {
             let spare = if self.inner.attempts > 1 { payload.again() } else { None };
             let mut headers = call.headers.clone();
-            headers.insert(HOST, self.inner.pool.endpoint().authority().clone());
+            headers.insert(HOST, self.inner.http.endpoint().authority().clone());
             if let Some(signer) = &self.inner.signer {
                 signer.sign(
                     wire::clock::now_ms(),
@@ -250,7 +252,7 @@ impl S3Client {
 
     /// Sends a request and returns the whole body of its response.
     pub(crate) async fn call(&self, call: Call<'_>) -> Result<bytes::Bytes, Error> {
-        self.send(call).await?.collect(xml::DOCUMENT_BYTES_MAX).await
+        Ok(self.send(call).await?.collect(xml::DOCUMENT_BYTES_MAX).await?)
     }
 
     async fn attempt(
@@ -264,20 +266,18 @@ impl S3Client {
         if length > 0 || matches!(*method, Method::PUT | Method::POST) {
             headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
         }
-        let mut request = Request::new(payload.into_body());
+        let mut request = Request::new(payload.into_body().map_err(Into::into).boxed_unsync());
         *request.method_mut() = method.clone();
         *request.uri_mut() = target
             .parse()
             .map_err(|_| Error::Request(format!("{target:?} is too long for a URI")))?;
         *request.headers_mut() = headers;
 
-        let mut response = self.inner.pool.exchange(request).await?;
+        let response = self.inner.http.send(request).await?;
         if response.head.status.is_success() {
             return Ok(response);
         }
-        if length > EARLY_ERROR_BYTES {
-            response.forget_connection();
-        }
+
         let (status, headers) = (response.head.status, response.head.headers.clone());
         // The status is enough for an error, so it is returned even if the body cannot be read.
         let body = response.collect(ERROR_BYTES_MAX).await.unwrap_or_default();

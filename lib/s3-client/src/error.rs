@@ -16,14 +16,6 @@ const RETRY_CODES: [&str; 4] =
 /// A failed operation.
 #[derive(Debug, ThisError)]
 pub enum Error {
-    /// The endpoint address cannot be used.
-    #[error("endpoint {endpoint:?} {reason}")]
-    Endpoint {
-        /// The address as given.
-        endpoint: String,
-        /// What is wrong with it.
-        reason: &'static str,
-    },
     /// The request cannot be sent, for example because a header value or a name is invalid.
     #[error("request cannot be sent: {0}")]
     Request(String),
@@ -38,7 +30,7 @@ pub enum Error {
     },
     /// The connection broke, or the server does not speak HTTP.
     #[error("http exchange failed")]
-    Transport(#[source] hyper::Error),
+    Transport(#[source] http_client::TransportError),
     /// The response, or its next piece, did not arrive within the configured time.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
@@ -54,6 +46,17 @@ pub enum Error {
         /// The limit that was exceeded.
         limit: usize,
     },
+}
+
+impl From<http_client::Error> for Error {
+    fn from(error: http_client::Error) -> Self {
+        match error {
+            http_client::Error::Connect { address, source } => Self::Connect { address, source },
+            http_client::Error::Transport(error) => Self::Transport(error),
+            http_client::Error::Timeout(limit) => Self::Timeout(limit),
+            http_client::Error::TooLarge { limit } => Self::TooLarge { limit },
+        }
+    }
 }
 
 /// An error response of an S3 server.
@@ -108,7 +111,6 @@ impl Error {
         match self {
             Self::S3(error) if error.code.is_empty() => format!("http {}", error.status.as_u16()),
             Self::S3(error) => error.code.clone(),
-            Self::Endpoint { .. } => "endpoint".into(),
             Self::Request(_) => "request".into(),
             Self::Connect { .. } => "connect".into(),
             Self::Transport(_) => "transport".into(),

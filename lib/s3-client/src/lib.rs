@@ -8,19 +8,16 @@
 //! Code map:
 //! * `client`: [`S3Client`], its configuration, requests with retries; `bucket`, `object`,
 //!   `version`, `list` and `multipart` hold the operations by family;
-//! * `endpoint`, `encode`, `sign`: addresses, encoded names, signatures;
-//! * `pool`, `secure`, `body`: connections and responses, TLS, request bodies;
+//! * `encode`, `sign`, `body`: encoded names, signatures, request bodies;
 //! * `content`: checks content against stored checksums;
 //! * `xml`, `document`, `error`: documents and errors.
 //!
 //! Invariants:
-//! * A connection returns to the pool only after its response was read to the end.
-//! * There are never more connections at once than configured.
+//! * There are never more requests at once than configured.
 //! * A body of known length is transferred completely or the exchange fails. Neither direction
 //!   truncates silently.
 //!
-//! Not here: which certificates to trust ([`Secure`] is the caller's), virtual-host addressing,
-//! chunked signatures.
+//! Not here: connections and TLS (`http-client`), virtual-host addressing, chunked signatures.
 
 mod body;
 mod bucket;
@@ -28,13 +25,10 @@ mod client;
 mod content;
 mod document;
 mod encode;
-mod endpoint;
 mod error;
 mod list;
 mod multipart;
 mod object;
-mod pool;
-mod secure;
 mod sign;
 mod version;
 mod xml;
@@ -44,12 +38,10 @@ pub use bucket::BucketEntry;
 pub use client::{Config, PayloadMode, S3Client};
 pub use content::ContentCheck;
 pub use document::Element;
-pub use endpoint::Endpoint;
 pub use error::{Error, S3Error};
+pub use http_client::Endpoint;
 pub use list::{ListPage, ListPages, ListRequest, ObjectEntry};
 pub use multipart::{StoredPart, UploadedPart, etag_of_parts};
 pub use object::{CopyOutcome, DeleteFailure, GetObject, ObjectHead, PutOutcome};
-pub use pool::Pool;
-pub use secure::{Duplex, Handshake, Secure};
 pub use sign::Credentials;
 pub use version::{VersionEntry, VersionPages, Versioning};

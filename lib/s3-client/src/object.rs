@@ -5,6 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, ETAG, RANGE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http_client::Response;
 use md5::{Digest, Md5};
 
 use crate::body::Payload;
@@ -12,7 +13,6 @@ use crate::client::{Call, S3Client};
 use crate::content::ContentCheck;
 use crate::encode;
 use crate::error::Error;
-use crate::pool::Response;
 use crate::xml;
 
 /// Maximum length of an unneeded response body that is read, such as a web server's reply to a PUT.
@@ -95,12 +95,12 @@ impl ObjectHead {
 impl GetObject {
     /// Returns the next piece of the body, or `None` at its end. A truncated body is an error.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
-        self.response.chunk().await
+        Ok(self.response.chunk().await?)
     }
 
     /// Returns the whole body, or an error if it is longer than `limit` bytes.
     pub async fn bytes(self, limit: usize) -> Result<Bytes, Error> {
-        self.response.collect(limit).await
+        Ok(self.response.collect(limit).await?)
     }
 
     /// Reads the whole body without keeping it and returns its length.

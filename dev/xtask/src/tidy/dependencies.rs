@@ -27,7 +27,24 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("gateway", &["wire", "platform", "client", "auth", "md5-lanes"]),
     ("admin", &["wire", "platform", "client", "auth"]),
     ("web-console", &["wire", "client"]),
-    ("s3-client", &["wire"]),
+    ("s3-client", &["wire", "http-client"]),
+    (
+        "node",
+        &[
+            "wire",
+            "platform",
+            "client",
+            "consensus",
+            "peers",
+            "meta",
+            "scm",
+            "datanode",
+            "gateway",
+            "admin",
+            "web-console",
+            "http-client",
+        ],
+    ),
     (
         "cli",
         &[
@@ -35,14 +52,12 @@ const ARROWS: &[(&str, &[&str])] = &[
             "platform",
             "client",
             "consensus",
-            "peers",
-            "auth",
             "meta",
             "scm",
-            "datanode",
             "gateway",
             "admin",
-            "web-console",
+            "node",
+            "http-client",
             "s3-client",
         ],
     ),
@@ -54,7 +69,8 @@ const ARROWS: &[(&str, &[&str])] = &[
 ];
 
 /// The same for tests alone: the gateway's run on the real OM, and the CLI's start processes.
-const TEST_ARROWS: &[(&str, &str)] = &[("gateway", "meta"), ("cli", "harness")];
+const TEST_ARROWS: &[(&str, &str)] =
+    &[("gateway", "meta"), ("node", "s3-client"), ("cli", "harness")];
 
 /// Packages whose library has another name, with that name.
 const LIBRARY_NAMES: &[(&str, &str)] = &[("md-5", "md5")];

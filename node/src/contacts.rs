@@ -23,7 +23,7 @@ use wire::group::GroupInfo;
 use wire::host::HostPort;
 use wire::operator::GetGroup;
 
-use crate::identity::{read_json, write_json};
+use crate::files::{read_json, write_json};
 
 /// Time between two requests for the members. They change by hand, a few times a year.
 const ASK_INTERVAL: Duration = Duration::from_secs(10);

@@ -7,7 +7,6 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -16,8 +15,8 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use client::service::CallError;
 use gateway::KeyService;
-use http::{HeaderMap, HeaderValue, StatusCode};
-use s3_client::{Endpoint, Pool, Secure};
+use http::{HeaderValue, Request, StatusCode};
+use http_client::{Client, Endpoint, Trust, system_authorities};
 use serde_bytes::ByteBuf;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -25,13 +24,11 @@ use wire::om::{DataKey, Rejection};
 use wire::status::{Failure, Status};
 
 use crate::config;
-use crate::reach::system_authorities;
-use crate::s3_trust::S3Trust;
 
 /// How everything begins that Vault has sealed.
 const SEALED: &[u8] = b"vault:";
-/// Maximum number of connections to Vault. More requests wait.
-const CONNECTIONS_MAX: usize = 16;
+/// Maximum number of concurrent requests to Vault. Further ones wait.
+const REQUESTS_MAX: usize = 16;
 /// How long Vault may take for a request, with the time for which that waits for a connection.
 /// Clients of S3 wait as long.
 const DEADLINE: Duration = Duration::from_secs(5);
@@ -40,7 +37,7 @@ const ANSWER_BYTES_MAX: usize = 16 << 10;
 
 /// Vault's transit engine.
 pub(crate) struct Vault {
-    pool: Arc<Pool>,
+    client: Client,
     token_file: PathBuf,
     engine: String,
 }
@@ -50,18 +47,16 @@ impl Vault {
     pub(crate) fn of(config: &config::Vault) -> anyhow::Result<Option<Self>> {
         let Some(address) = &config.address else { return Ok(None) };
         let endpoint: Endpoint = address.parse().context("vault.address")?;
-        let secure = match endpoint.is_https() {
-            true => {
-                let authority =
-                    config.ca.clone().or_else(system_authorities).context("vault.ca is missing")?;
-                Some(Arc::new(S3Trust::open(&authority, None).context("vault.ca")?)
-                    as Arc<dyn Secure>)
-            }
-            false => None,
-        };
+        let mut settings = http_client::Config { requests_max: REQUESTS_MAX, ..Default::default() };
+        if endpoint.is_https() {
+            let authority =
+                config.ca.clone().or_else(system_authorities).context("vault.ca is missing")?;
+            settings.tls = Some(Trust::open(&authority, None).context("vault.ca")?);
+        }
+
         let token_file = config.token_file.clone().context("vault.token_file is missing")?;
-        let pool = Pool::new(endpoint, secure, CONNECTIONS_MAX, DEADLINE, DEADLINE);
-        Ok(Some(Self { pool, token_file, engine: config.engine.trim_matches('/').to_owned() }))
+        let client = Client::new(endpoint, settings);
+        Ok(Some(Self { client, token_file, engine: config.engine.trim_matches('/').to_owned() }))
     }
 
     /// Performs `encrypt` or `decrypt` with a key. Returns the field `wanted` of the answer.
@@ -86,13 +81,21 @@ impl Vault {
             .map_err(|error| failed(format!("read {}: {error}", self.token_file.display())))?;
         let token = HeaderValue::from_str(token.trim())
             .map_err(|_| failed("the token is no header".to_owned()))?;
-        let headers = HeaderMap::from_iter([("x-vault-token".parse().expect("a name"), token)]);
-        let path = format!("/v1/{}/{verb}/{key}", self.engine);
-        let answered = self.pool.post(&path, headers, body.to_string().into(), ANSWER_BYTES_MAX);
+
+        let request = Request::post(format!("/v1/{}/{verb}/{key}", self.engine))
+            .header("x-vault-token", token)
+            .body(http_client::full(body.to_string()))
+            .map_err(|error| failed(error.to_string()))?;
+        let answered = async {
+            let response = self.client.send(request).await?;
+            let status = response.head.status;
+            response.collect(ANSWER_BYTES_MAX).await.map(|body| (status, body))
+        };
         let answered = timeout(DEADLINE, answered)
             .await
             .map_err(|_| failed("no answer in time".to_owned()))?;
         let (status, answer) = answered.map_err(|error| failed(error.to_string()))?;
+
         let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
         if let (StatusCode::OK, Some(found)) = (status, answer["data"][wanted].as_str()) {
             return Ok(found.to_owned());
@@ -107,7 +110,7 @@ impl Vault {
 
 impl fmt::Debug for Vault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Vault({}, {})", self.pool.endpoint(), self.engine)
+        write!(f, "Vault({}, {})", self.client.endpoint(), self.engine)
     }
 }
 

@@ -22,13 +22,13 @@ use uuid::Uuid;
 use wire::group::Member;
 use wire::host::HostPort;
 
-use crate::config::{Config, Replicas};
-use crate::identity::check_private;
+use super::sections::{Config, Replicas};
+use crate::files::check_private;
 
 /// A part of the service that a process can run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Role {
+pub enum Role {
     /// The Ozone Manager.
     Om,
     /// The Storage Container Manager.
@@ -43,11 +43,10 @@ pub(crate) enum Role {
 
 impl Role {
     /// All roles, which is the default.
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Om, Self::Scm, Self::Datanode, Self::Gateway, Self::Admin];
+    pub const ALL: [Self; 5] = [Self::Om, Self::Scm, Self::Datanode, Self::Gateway, Self::Admin];
 
     /// Returns the name that the configuration uses.
-    pub(crate) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::Om => "om",
             Self::Scm => "scm",
@@ -62,16 +61,20 @@ impl Role {
 /// voters of both groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct MetaNode {
+pub struct MetaNode {
+    /// The node's name.
     pub name: String,
+    /// The id of its replicas in both groups.
     pub raft_id: u64,
+    /// The address of its internal port.
     pub address: HostPort,
+    /// Tells this replica from an earlier one with the same id.
     pub incarnation: Uuid,
 }
 
 impl MetaNode {
     /// Returns this node as a member of either group.
-    pub(crate) fn member(&self) -> Member {
+    pub fn member(&self) -> Member {
         Member {
             raft_id: self.raft_id,
             incarnation: self.incarnation,
@@ -83,7 +86,7 @@ impl MetaNode {
 
 /// A Raft group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Group {
+pub enum Group {
     /// The Ozone Manager's.
     Om,
     /// The Storage Container Manager's.
@@ -92,7 +95,7 @@ pub(crate) enum Group {
 
 /// This node's place in a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct GroupPlace {
+pub struct GroupPlace {
     /// This node's replica.
     pub member: Member,
     /// The first voters, with which a fresh directory starts. Empty for a replica that joins later.
@@ -104,18 +107,18 @@ pub(crate) struct GroupPlace {
 impl Config {
     /// Returns whether the configuration names meta nodes. Without them the process is a single
     /// server.
-    pub(crate) fn is_cluster(&self) -> bool {
+    pub fn is_cluster(&self) -> bool {
         !self.meta.is_empty()
     }
 
     /// Returns whether this process has the role.
-    pub(crate) fn has_role(&self, role: Role) -> bool {
+    pub fn has_role(&self, role: Role) -> bool {
         self.node.roles.contains(&role)
     }
 
     /// Returns the address where other nodes reach this one. `None` outside a cluster: then it is
     /// the bound address.
-    pub(crate) fn advertised(&self) -> anyhow::Result<Option<HostPort>> {
+    pub fn advertised(&self) -> anyhow::Result<Option<HostPort>> {
         if let Some(address) = &self.internal.advertise {
             return Ok(Some(address.clone()));
         }
@@ -134,7 +137,7 @@ impl Config {
 
     /// Returns this node's place in a group. `None` if it has no replica of it or is a single
     /// server.
-    pub(crate) fn place(&self, group: Group) -> anyhow::Result<Option<GroupPlace>> {
+    pub fn place(&self, group: Group) -> anyhow::Result<Option<GroupPlace>> {
         let (name, role, raft_id, join, incarnation) = match group {
             Group::Om => ("om", Role::Om, self.om.raft_id, self.om.join, self.om.incarnation),
             Group::Scm => ("scm", Role::Scm, self.scm.raft_id, self.scm.join, self.scm.incarnation),
@@ -213,7 +216,7 @@ impl Config {
     }
 
     /// Refuses cluster settings that contradict one another.
-    pub(crate) fn check_cluster(&self) -> anyhow::Result<()> {
+    pub fn check_cluster(&self) -> anyhow::Result<()> {
         let roles = &self.node.roles;
         if roles.iter().collect::<BTreeSet<_>>().len() != roles.len() || roles.is_empty() {
             bail!("node.roles must name each role once, and at least one");
@@ -293,7 +296,7 @@ impl Config {
     }
 
     /// Refuses missing files, and secrets that others can read. It runs before the server starts.
-    pub(crate) fn check_files(&self) -> anyhow::Result<()> {
+    pub fn check_files(&self) -> anyhow::Result<()> {
         let public = [
             ("s3.certificate", &self.s3.certificate),
             ("admin.certificate", &self.admin.certificate),

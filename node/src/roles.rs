@@ -13,7 +13,7 @@
 //!   elect a leader.
 //! * Callers stop before the services that they call.
 //!
-//! Not here: what the roles do; the gateway and the operators' port (`server`).
+//! Not here: what the roles do; the gateway and the operators' port (`node`).
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -52,17 +52,17 @@ use wire::limits::BLOCK_BYTES_MAX;
 use wire::operator::GetGroup;
 
 use crate::backup::LocalBackups;
-use crate::config::{Config, Transport};
+use crate::config::{Config, Group, Role, Transport};
 use crate::contacts;
+use crate::error::Unusable;
 use crate::identity::Cluster;
-use crate::server::{Unusable, bind, tls_of};
-use crate::topology::{Group, Role};
+use crate::listeners::bind;
 
 /// Maximum size of a segment of SCM's log.
 const SCM_LOG_SEGMENT_BYTES: u64 = 16 << 20;
 /// How long to wait for an answer from a second replica with this node's raft id. The same network
 /// needs less.
-const TWIN_PATIENCE: Duration = Duration::from_secs(1);
+const TWIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum number of blocks that fit a container, even a very small one (in tests).
 const BLOCKS_PER_CONTAINER_MIN: u64 = 4;
 
@@ -88,19 +88,20 @@ impl Roles {
     pub(crate) async fn start(
         config: &Config,
         cluster: &Cluster,
+        tls: Option<Arc<Tls>>,
         gateway: Arc<dyn GatewayService>,
         readiness: &Readiness,
         stopping: &CancellationToken,
     ) -> anyhow::Result<Self> {
         let key = cluster.key()?;
         let cluster_key = ClusterKey::new(cluster.id, key);
-        refuse_twins(config, &cluster_key).await?;
+        refuse_twins(config, &cluster_key, tls.clone()).await?;
         let listener = match config.internal.transport {
             Transport::InProcess if !config.is_cluster() => None,
             _ => Some(bind("internal.address", config.internal.address).await?),
         };
         let bound = listener.as_ref().map(TcpListener::local_addr).transpose()?;
-        let network = Network::new(config, cluster_key.clone(), bound)?;
+        let network = Network::new(config, cluster_key.clone(), tls, bound)?;
 
         readiness.wait_for("the storage container manager");
         let scm_role = match config.has_role(Role::Scm) {
@@ -226,15 +227,14 @@ impl Roles {
 ///
 /// Nodes that do not answer in time are ignored. Peers then listen to only one of the two
 /// (`consensus`).
-async fn refuse_twins(config: &Config, key: &ClusterKey) -> anyhow::Result<()> {
+async fn refuse_twins(
+    config: &Config,
+    key: &ClusterKey,
+    tls: Option<Arc<Tls>>,
+) -> anyhow::Result<()> {
     let has_replica = config.has_role(Role::Om) || config.has_role(Role::Scm);
     let Some(own) = config.advertised()?.filter(|_| config.is_cluster() && has_replica) else {
         return Ok(());
-    };
-    let internal = &config.internal;
-    let tls = match internal.tls {
-        true => tls_of(&internal.certificate, &internal.key, internal.ca.clone())?,
-        false => None,
     };
     let stubs = Stubs::of_node(TransportConfig {
         tls,
@@ -270,8 +270,8 @@ async fn groups_at(stubs: &Arc<Stubs>, address: &HostPort) -> [Option<GroupInfo>
     let om = OmStub::new(stubs.clone(), address.clone());
     let scm = ScmStub::new(stubs.clone(), address.clone());
     let (om, scm) = tokio::join!(
-        tokio::time::timeout(TWIN_PATIENCE, call_om(&om, GetGroup {})),
-        tokio::time::timeout(TWIN_PATIENCE, call_scm(&scm, GetGroup {})),
+        tokio::time::timeout(TWIN_TIMEOUT, call_om(&om, GetGroup {})),
+        tokio::time::timeout(TWIN_TIMEOUT, call_scm(&scm, GetGroup {})),
     );
     [om.ok().and_then(Result::ok), scm.ok().and_then(Result::ok)]
 }
@@ -314,13 +314,13 @@ struct Network {
 }
 
 impl Network {
-    fn new(config: &Config, key: ClusterKey, bound: Option<SocketAddr>) -> anyhow::Result<Self> {
+    fn new(
+        config: &Config,
+        key: ClusterKey,
+        tls: Option<Arc<Tls>>,
+        bound: Option<SocketAddr>,
+    ) -> anyhow::Result<Self> {
         let advertised = config.advertised()?.or_else(|| bound.map(HostPort::from));
-        let internal = &config.internal;
-        let tls = match internal.tls {
-            true => tls_of(&internal.certificate, &internal.key, internal.ca.clone())?,
-            false => None,
-        };
         let transport =
             TransportConfig { tls: tls.clone(), ..TransportConfig::new(key, &config.node.name) };
         let stubs = bound.map(|_| Stubs::of_node(transport.clone()));
@@ -465,18 +465,6 @@ impl Network {
         }
         datanodes
     }
-}
-
-/// Returns the place of a replica that is made from a backup. Meanwhile it votes alone and has no
-/// contact with peers.
-pub(crate) fn restored_place(config: &Config, group: Group) -> anyhow::Result<Place> {
-    let Some(place) = config.place(group)? else { return Ok(Place::default()) };
-    Ok(Place {
-        member: Some(place.member),
-        voters: place.voters,
-        join: place.is_joining,
-        ..Place::default()
-    })
 }
 
 impl Roles {

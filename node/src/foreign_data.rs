@@ -11,7 +11,7 @@ use anyhow::bail;
 use datanode::identity::IDENTITY_NAME;
 
 use crate::config::Config;
-use crate::env::Endpoints;
+use crate::endpoints::Endpoints;
 
 /// Files and directories by which the data of other stores is recognised.
 const MARKERS: [(&str, &str); 8] = [

@@ -19,9 +19,9 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use datanode::identity::IDENTITY_NAME;
 
-use crate::config::Config;
-use crate::identity::{cluster_of_data, read_json, write_if_room, write_json};
-use crate::topology::Role;
+use crate::config::{Config, Role};
+use crate::files::{read_json, write_if_room, write_json};
+use crate::identity::cluster_of_data;
 
 /// Prefix of the names of disks.
 const DISK: &str = "disk ";

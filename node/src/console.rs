@@ -1,7 +1,7 @@
 //! Leads the web console and operators to the gateway of this process, and the console to its admin
 //! API.
 //!
-//! Not here: what the console does (the crate `web-console`), its port (see `server`).
+//! Not here: what the console does (the crate `web-console`), its port (`listeners`).
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};
@@ -15,11 +15,12 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use client::service::{CallError, GatewayService, ScmService, call_scm};
 use gateway::Gateway;
-use tower::ServiceExt;
 use web_console::Settings;
 use wire::gateway::{GatewayReply, GatewayRequest, Space};
 use wire::operator::{DatanodeInfo, ListDatanodes};
 use wire::status::{Failure, Status};
+
+use crate::admin_port::AdminApi;
 
 /// Time between two measurements of the space on all disks.
 const SPACE_INTERVAL: Duration = Duration::from_secs(60);
@@ -71,24 +72,20 @@ impl GatewayService for OwnGateway {
     }
 }
 
-/// Returns the console's routes. `api` is the admin API, once it is there.
-pub(crate) fn router(
-    settings: Settings,
-    gateway: Arc<OwnGateway>,
-    api: Arc<OnceLock<Router>>,
-) -> Router {
+/// Returns the console's routes.
+pub(crate) fn router(settings: Settings, gateway: Arc<OwnGateway>, api: AdminApi) -> Router {
     let is_secure = settings.is_secure;
-    web_console::router(Arc::new(Doors { gateway, api, is_secure }), settings)
+    web_console::router(Arc::new(LocalBackend { gateway, api, is_secure }), settings)
 }
 
-struct Doors {
+struct LocalBackend {
     gateway: Arc<OwnGateway>,
-    api: Arc<OnceLock<Router>>,
+    api: AdminApi,
     is_secure: bool,
 }
 
 #[async_trait]
-impl web_console::Doors for Doors {
+impl web_console::Backend for LocalBackend {
     async fn s3(&self, request: Request, peer: IpAddr) -> Response {
         match self.gateway.get() {
             Some(gateway) => gateway.answer(request, peer, self.is_secure).await.map(Body::new),
@@ -97,9 +94,6 @@ impl web_console::Doors for Doors {
     }
 
     async fn admin(&self, request: Request) -> Response {
-        match self.api.get().cloned() {
-            Some(api) => api.oneshot(request).await.into_response(),
-            None => StatusCode::NOT_FOUND.into_response(),
-        }
+        self.api.clone().call(request).await
     }
 }

@@ -9,15 +9,14 @@
 //! cluster key).
 
 use std::fs;
-use std::io::Write;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 use wire::ids::ClusterId;
 
 use crate::config::Config;
+use crate::files::{check_private, credentials_file, read_json, write_if_room, write_json};
 
 /// Letters of generated access keys: upper case and digits, as in AWS's.
 const ACCESS_KEY_LETTERS: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
@@ -27,7 +26,8 @@ const SECRET_LETTERS: &[u8; 64] =
 
 /// The cluster this node belongs to.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Cluster {
+pub struct Cluster {
+    /// The id of the cluster.
     pub id: ClusterId,
     /// 32 random bytes in hexadecimal.
     key: String,
@@ -35,13 +35,13 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Generates a new cluster.
-    pub(crate) fn random() -> Self {
+    pub fn random() -> Self {
         Self { id: ClusterId::random(), key: hex::encode(wire::random::array::<32>()) }
     }
 
     /// Reads the cluster's identity, or generates one for the fresh data directory of a single
     /// server.
-    pub(crate) fn establish(config: &Config) -> anyhow::Result<Self> {
+    pub fn establish(config: &Config) -> anyhow::Result<Self> {
         let file = config.cluster_file();
         let kept: Option<Self> = read_json(&file)?;
         let held = if config.is_cluster() { None } else { cluster_of_data(config) };
@@ -84,12 +84,12 @@ impl Cluster {
     }
 
     /// Reads the identity of a cluster that exists.
-    pub(crate) fn load(file: &Path) -> anyhow::Result<Self> {
+    pub fn load(file: &Path) -> anyhow::Result<Self> {
         read_json(file)?.with_context(|| format!("{} does not exist", file.display()))
     }
 
     /// Returns the cluster key.
-    pub(crate) fn key(&self) -> anyhow::Result<[u8; 32]> {
+    pub fn key(&self) -> anyhow::Result<[u8; 32]> {
         let mut key = [0; 32];
         hex::decode_to_slice(&self.key, &mut key)
             .context("cluster.json: the key is not 64 hexadecimal digits")?;
@@ -110,14 +110,16 @@ pub(crate) fn cluster_of_data(config: &Config) -> Option<ClusterId> {
 
 /// An access key with its secret.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Credentials {
+pub struct Credentials {
+    /// The access key id.
     pub access_key: String,
+    /// The secret access key.
     pub secret_key: String,
 }
 
 /// Where the root credentials came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub enum Origin {
     /// Generated just now, so they are shown once.
     Generated,
     /// Kept from an earlier start.
@@ -126,14 +128,9 @@ pub(crate) enum Origin {
     Given,
 }
 
-/// Returns the path of the root credentials.
-pub(crate) fn credentials_file(data_dir: &Path) -> PathBuf {
-    data_dir.join("credentials.json")
-}
-
 impl Credentials {
     /// Reads the credentials that `ferrozone env` prints.
-    pub(crate) fn load(data_dir: &Path) -> anyhow::Result<Self> {
+    pub fn load(data_dir: &Path) -> anyhow::Result<Self> {
         let file = credentials_file(data_dir);
         read_json(&file)?.with_context(|| {
             format!(
@@ -145,7 +142,7 @@ impl Credentials {
     }
 
     /// Generates new credentials.
-    pub(crate) fn random() -> Self {
+    pub fn random() -> Self {
         Self { access_key: draw(20, ACCESS_KEY_LETTERS), secret_key: draw(40, SECRET_LETTERS) }
     }
 
@@ -207,57 +204,10 @@ fn draw<const N: usize>(length: usize, letters: &[u8; N]) -> String {
     bytes.iter().map(|byte| char::from(letters[usize::from(*byte) % N])).collect()
 }
 
-/// Reads a JSON file. `None` if it does not exist.
-pub(crate) fn read_json<T: for<'de> Deserialize<'de>>(file: &Path) -> anyhow::Result<Option<T>> {
-    match fs::read(file) {
-        Ok(bytes) => serde_json::from_slice(&bytes)
-            .map(Some)
-            .with_context(|| format!("{} is damaged", file.display())),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("read {}", file.display())),
-    }
-}
-
-/// Refuses a secret that every user of the machine can read.
-pub(crate) fn check_private(file: &Path) -> anyhow::Result<()> {
-    let metadata = fs::metadata(file).with_context(|| format!("look at {}", file.display()))?;
-    if metadata.permissions().mode() & 0o007 != 0 {
-        bail!("{0} can be read by every user of this machine: chmod 600 {0}", file.display());
-    }
-    Ok(())
-}
-
-/// Writes a JSON file completely or not at all, durably, and readable only by this user.
-pub(crate) fn write_json(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
-    let write = || -> anyhow::Result<()> {
-        let fresh = file.with_extension("new");
-        let mut options = fs::OpenOptions::new();
-        let mut handle =
-            options.write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
-        handle.write_all(&serde_json::to_vec_pretty(value)?)?;
-        handle.sync_all()?;
-        fs::rename(&fresh, file)?;
-        let dir = file.parent().context("the file has no directory")?;
-        fs::File::open(dir)?.sync_all()?;
-        Ok(())
-    };
-    write().with_context(|| format!("write {}", file.display()))
-}
-
-/// Writes a file that the server can do without. On a full disk it starts anyway, because users
-/// must be able to delete.
-pub(crate) fn write_if_room(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
-    let Err(error) = write_json(file, value) else { return Ok(()) };
-    let cause = error.root_cause().downcast_ref::<std::io::Error>().map(std::io::Error::kind);
-    if !matches!(cause, Some(std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)) {
-        return Err(error);
-    }
-    tracing::warn!(file = %file.display(), "the disk is full: this file is not written, and may be out of date");
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     fn config(data_dir: &Path) -> Config {

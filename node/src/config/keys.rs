@@ -1,0 +1,244 @@
+//! The list of all keys with their meanings, and the refusal of keys that are not in it.
+
+use anyhow::bail;
+
+/// Every key with its meaning, as `docs/configuration.md` lists them. A test compares the list with
+/// `Config`.
+pub(super) const KEYS: &[(&str, &str)] = &[
+    ("data_dir", "directory of everything that is not placed elsewhere by another key"),
+    ("buckets", "buckets to create at start, owned by the root user"),
+    ("log", "log filter as RUST_LOG has it: info, gateway=debug ..."),
+    ("node.name", "this node's name, for people; [[meta]] entries are matched by it"),
+    ("node.roles", "what runs in this process: om, scm, datanode, gateway, admin"),
+    (
+        "node.rack",
+        "where the node stands: replicas of a container go to distinct racks where racks are named",
+    ),
+    (
+        "cluster.id",
+        "the cluster's id, held against the key file, so that a file of another cluster is noticed",
+    ),
+    ("cluster.key_file", "file with the cluster's id and key, readable by its owner alone"),
+    (
+        "cluster.marker_dir",
+        "where it is noted that this node's replicas of the metadata have lived, so that a wiped \
+         one is noticed: not on the data's disk [the key file's directory]",
+    ),
+    (
+        "cluster.credentials_file",
+        "file with the root user's credentials, readable by its owner alone",
+    ),
+    ("s3.address", "where S3 is served; port 0 takes a free one"),
+    ("s3.region", "region of this service in answers and scopes"),
+    ("s3.strict_region", "refuse signatures for another region"),
+    (
+        "s3.sigv2_presign",
+        "accept presigned URLs of Signature Version 2 (old aws cli and boto3 make them)",
+    ),
+    (
+        "s3.sigv2_header",
+        "accept Signature Version 2 in the Authorization header too (git-annex, NAS boxes); \
+         needs s3.sigv2_presign",
+    ),
+    (
+        "s3.new_buckets_open",
+        "buckets created over S3 have ACLs and no block of public access, as on AWS before April \
+         2023; older programs expect this",
+    ),
+    (
+        "s3.single_replica_classes",
+        "storage classes whose objects have one replica; those of others have as many as the \
+         bucket says. The same on gateways and meta nodes, for lifecycle rules",
+    ),
+    (
+        "s3.customer_keys_without_tls",
+        "accept encryption keys of clients (SSE-C) without TLS from other hosts too; AWS refuses \
+         them, because others could read them on their way",
+    ),
+    ("s3.domains", "domains under which <bucket>.<domain> names a bucket (virtual-host style)"),
+    (
+        "s3.website_domains",
+        "domains under which <bucket>.<domain> shows a bucket as a website; the S3 API is not \
+         served there",
+    ),
+    (
+        "s3.connections_max",
+        "connections served at once, of which one user may have about two thirds; never more \
+         than half of the files the process may open",
+    ),
+    (
+        "s3.trusted_proxies",
+        "addresses or networks (10.0.0.0/8) of reverse proxies: connections from one address are \
+         limited until they carry a signed request, but not from these; their X-Forwarded-Proto \
+         and X-Forwarded-For are believed",
+    ),
+    (
+        "s3.body_memory",
+        "memory for uploads in flight, of which each user has a share; downloads may take half \
+         as much besides, and so may XML bodies and listings",
+    ),
+    ("s3.shutdown_deadline", "requests still running are cut off so long after a signal"),
+    ("s3.certificate", "PEM file with the certificate chain of the S3 port: then it speaks HTTPS"),
+    ("s3.key", "PEM file with its private key"),
+    (
+        "s3.access_log",
+        "directory for the operators' log of requests: a line of JSON for each, files for each day",
+    ),
+    ("s3.access_log_days", "files of the operators' log are kept for so many days"),
+    (
+        "s3.access_log_size",
+        "maximum size of all these files together: the oldest are deleted first",
+    ),
+    (
+        "s3.bucket_log_interval",
+        "how often each gateway writes the access logs of buckets whose owners have turned them \
+         on (PutBucketLogging)",
+    ),
+    ("s3.witness", "answers name the commit index a checker needs: for tests"),
+    (
+        "vault.address",
+        "URL of HashiCorp Vault or OpenBao: then its transit engine has the named encryption \
+         keys (SSE-KMS)",
+    ),
+    (
+        "vault.token_file",
+        "file with the token for it; it is read anew for each use, so an agent can renew it",
+    ),
+    (
+        "vault.ca",
+        "PEM file with the authorities that may sign its certificate [default: those of the \
+         machine]",
+    ),
+    ("vault.engine", "path of the transit engine"),
+    (
+        "admin.address",
+        "where health, metrics and the admin API are served; port 0 takes a free one",
+    ),
+    (
+        "admin.certificate",
+        "PEM file with the certificate chain of the operators' port: then it speaks HTTPS",
+    ),
+    ("admin.key", "PEM file with its private key"),
+    ("admin.disk_full_percent", "the status warns of a disk that is fuller than this"),
+    (
+        "console.address",
+        "where the web console is served, in a cluster only if this is set; port 0 takes a free \
+         one",
+    ),
+    (
+        "console.certificate",
+        "PEM file with the certificate chain of the console's port: then it speaks HTTPS",
+    ),
+    ("console.key", "PEM file with its private key"),
+    (
+        "console.s3_url",
+        "URL of S3 in links that the console makes to share objects [default: the S3 port under \
+         the name by which the browser found the console]",
+    ),
+    (
+        "internal.transport",
+        "how roles of one process reach each other: in-process or http; a cluster always uses http",
+    ),
+    ("internal.address", "where OM, SCM and datanode answer one another when transport is http"),
+    (
+        "internal.advertise",
+        "host:port under which other nodes reach internal.address, if not by that address itself",
+    ),
+    ("internal.tls", "TLS between the nodes of the cluster"),
+    ("internal.certificate", "PEM file with this node's certificate chain"),
+    ("internal.key", "PEM file with its private key"),
+    ("internal.ca", "PEM file with the authority that signed all nodes' certificates"),
+    ("meta.name", "[[meta]]: node.name of a node with OM and SCM when this file was made"),
+    (
+        "meta.raft_id",
+        "[[meta]]: its number in the Raft groups of OM and SCM, never used again for another",
+    ),
+    ("meta.address", "[[meta]]: host:port of its internal listener"),
+    ("meta.incarnation", "[[meta]]: UUID of its first life; `ferrozone cluster init` draws it"),
+    ("om.raft_id", "this node's number in OM's Raft group [default: that of its [[meta]] entry]"),
+    ("om.join", "this node waits to be added to OM's running group"),
+    (
+        "om.incarnation",
+        "with om.join: UUID of this replica's life; `ferrozone cluster add-node` draws it",
+    ),
+    (
+        "om.replication",
+        "replicas of keys of class STANDARD, one or three, until an operator sets the cluster's \
+         default; the same on all nodes",
+    ),
+    ("om.dir", "directory of OM's log and state"),
+    ("om.cache", "memory for OM's state"),
+    (
+        "om.delete_grace",
+        "how long freed blocks are kept for readers that still hold their list; 1h becomes 32 \
+         min while a datanode is more than 90% full",
+    ),
+    (
+        "om.open_key_expire_after",
+        "loaned blocks of unfinished writes are reclaimed after this (Ozone's name)",
+    ),
+    ("om.open_key_scan_interval", "how often unfinished writes are looked through"),
+    ("om.deletion_interval", "how often freed blocks are handed to SCM"),
+    (
+        "om.lifecycle_day",
+        "length of a day in lifecycle rules: shorter only for tests, because objects are then \
+         deleted that much earlier",
+    ),
+    (
+        "om.lifecycle_day_in_cluster",
+        "allow a shorter om.lifecycle_day in a cluster of several hosts too",
+    ),
+    ("om.log_segment", "size of a segment of the Raft logs of OM and SCM"),
+    ("scm.raft_id", "this node's number in SCM's Raft group [default: that of its [[meta]] entry]"),
+    ("scm.join", "this node waits to be added to SCM's running group"),
+    (
+        "scm.incarnation",
+        "with scm.join: UUID of this replica's life; `ferrozone cluster add-node` draws it",
+    ),
+    ("scm.dir", "directory of SCM's log and state"),
+    ("scm.container_size", "a container is closed at this size: 2GiB to 16GiB; smaller for tests"),
+    ("scm.open_containers", "containers written at once per replication type"),
+    ("scm.stale_after", "a datanode silent for so long is stale"),
+    ("scm.dead_after", "a datanode silent for so long is dead: its replicas no longer count"),
+    (
+        "scm.repair_delay",
+        "a dead datanode's containers are copied after this; at once if one replica is left",
+    ),
+    ("scm.repair_bandwidth", "bytes a second that all copies together may take; 0B sets no limit"),
+    ("scm.copies_max", "copies of containers under way at once"),
+    ("datanode.dirs", "one directory per disk"),
+    ("datanode.reserve", "free space left on each disk"),
+    ("datanode.growth_step", "container files grow by this"),
+    ("datanode.heartbeat_interval", "how often the datanode reports to SCM"),
+    ("users.id", "[[users]]: canonical id, as in <Owner><ID>"),
+    ("users.display_name", "[[users]]: as in <Owner><DisplayName>"),
+    ("users.email", "[[users]]: e-mail address, optional"),
+    ("users.access_key", "[[users]]: access key id"),
+    ("users.secret_key", "[[users]]: secret access key"),
+];
+
+/// Refuses keys that are not in [`KEYS`], and names the nearest one.
+pub(super) fn check_keys(prefix: &str, table: &toml::Table) -> anyhow::Result<()> {
+    for (name, value) in table {
+        let path = if prefix.is_empty() { name.clone() } else { format!("{prefix}.{name}") };
+        let inside = format!("{path}.");
+        let is_section = KEYS.iter().any(|(key, _)| key.starts_with(&inside));
+        match value {
+            toml::Value::Table(table) if is_section => check_keys(&path, table)?,
+            toml::Value::Array(items) if is_section => {
+                for item in items.iter().filter_map(toml::Value::as_table) {
+                    check_keys(&path, item)?;
+                }
+            }
+            _ if KEYS.iter().any(|(key, _)| *key == path) => {}
+            _ => bail!("unknown key `{path}`; did you mean `{}`?", nearest(&path)),
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn nearest(path: &str) -> &'static str {
+    let distance =
+        |key: &str| (strsim::damerau_levenshtein(key, path) * 100) / key.len().max(path.len());
+    KEYS.iter().map(|(key, _)| *key).min_by_key(|key| distance(key)).expect("there are keys")
+}

@@ -1,0 +1,109 @@
+//! Reads the configuration from a file and from the environment.
+
+use std::path::Path;
+
+use anyhow::{Context, bail};
+
+use super::keys::{KEYS, check_keys, nearest};
+use super::sections::Config;
+
+/// Prefix of environment variables that set a key.
+const ENVIRONMENT_PREFIX: &str = "FERROZONE_";
+
+impl Config {
+    /// Reads the file, if any, and applies the environment on top of it.
+    pub fn load(
+        file: Option<&Path>,
+        environment: impl Iterator<Item = (String, String)>,
+    ) -> anyhow::Result<Self> {
+        let mut table = match file {
+            Some(file) => {
+                let text = std::fs::read_to_string(file)
+                    .with_context(|| format!("read configuration {}", file.display()))?;
+                let table: toml::Table = toml::from_str(&text)
+                    .with_context(|| format!("parse configuration {}", file.display()))?;
+                check_keys("", &table)
+                    .with_context(|| format!("configuration {}", file.display()))?;
+                table
+            }
+            None => toml::Table::new(),
+        };
+        let data_dir_is_given = table.contains_key("data_dir");
+        for (name, value) in environment {
+            let Some(path) =
+                name.strip_prefix(ENVIRONMENT_PREFIX).filter(|path| path.contains("__"))
+            else {
+                continue;
+            };
+            set(&mut table, &path.to_lowercase(), &value)
+                .with_context(|| format!("environment variable {name}"))?;
+        }
+        let mut config: Self = toml::Value::Table(table).try_into().context("configuration")?;
+        if let Some(dir) = file.and_then(Path::parent) {
+            config.resolve_paths(dir, data_dir_is_given);
+        }
+        config.check()?;
+        Ok(config)
+    }
+
+    /// Resolves relative paths against the file's directory. The default data directory stays where
+    /// the program runs.
+    fn resolve_paths(&mut self, dir: &Path, data_dir_is_given: bool) {
+        if data_dir_is_given {
+            self.data_dir = dir.join(&self.data_dir);
+        }
+        let single = [
+            &mut self.cluster.key_file,
+            &mut self.cluster.marker_dir,
+            &mut self.cluster.credentials_file,
+            &mut self.s3.certificate,
+            &mut self.s3.access_log,
+            &mut self.s3.key,
+            &mut self.vault.token_file,
+            &mut self.vault.ca,
+            &mut self.admin.certificate,
+            &mut self.admin.key,
+            &mut self.console.certificate,
+            &mut self.console.key,
+            &mut self.internal.certificate,
+            &mut self.internal.key,
+            &mut self.internal.ca,
+            &mut self.om.dir,
+            &mut self.scm.dir,
+        ];
+        for path in single.into_iter().flatten().chain(&mut self.datanode.dirs) {
+            *path = dir.join(&*path);
+        }
+    }
+}
+
+fn set(table: &mut toml::Table, path: &str, value: &str) -> anyhow::Result<()> {
+    let dotted = path.replace("__", ".");
+    if !KEYS.iter().any(|(key, _)| *key == dotted)
+        || ["users.", "meta."].iter().any(|list| dotted.starts_with(list))
+    {
+        bail!("unknown key `{dotted}`; did you mean `{}`?", nearest(&dotted));
+    }
+    let (section, name) = dotted.split_once('.').expect("the prefix test asked for a section");
+    let section = table.entry(section).or_insert_with(|| toml::Value::Table(toml::Table::new()));
+    let section = section.as_table_mut().context("is not a section")?;
+    // A number, boolean or list reads as TOML. Anything else is text, and so is a number if the key
+    // takes only text.
+    let parsed = toml::from_str::<toml::Table>(&format!("value = {value}")).ok();
+    let parsed = parsed.and_then(|mut table| table.remove("value"));
+    let text = toml::Value::String(value.to_owned());
+    let value = match parsed {
+        Some(parsed) if takes(&dotted, &parsed) || !takes(&dotted, &text) => parsed,
+        _ => text,
+    };
+    section.insert(name.to_owned(), value);
+    Ok(())
+}
+
+/// Returns whether a key takes values of this type.
+fn takes(dotted: &str, value: &toml::Value) -> bool {
+    let nested = dotted.rsplit('.').fold(value.clone(), |value, name| {
+        toml::Value::Table(toml::Table::from_iter([(name.to_owned(), value)]))
+    });
+    nested.try_into::<Config>().is_ok()
+}

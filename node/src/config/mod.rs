@@ -1,0 +1,216 @@
+//! The configuration: an optional TOML file of documented keys, overridden by the environment, then
+//! by flags.
+//!
+//! `keys` lists every key with its meaning. An unknown key is an error that names the nearest
+//! known one, so a typo never silently leaves a default in place. `FERROZONE_OM__DELETE_GRACE=10s`
+//! sets `om.delete_grace`.
+//!
+//! Relative paths in a file start at the file's directory, so that a node's directory can be moved
+//! as a whole.
+//!
+//! Not here: credentials and identities that the first start makes (`identity`).
+
+mod keys;
+mod load;
+mod sections;
+mod topology;
+mod units;
+mod validate;
+
+pub use sections::{
+    Admin, ClusterFiles, Config, Console, Datanode, Internal, Node, Om, Replicas, S3, Scm,
+    Transport, User, Vault,
+};
+pub use topology::{Group, GroupPlace, MetaNode, Role};
+pub use units::{Size, Span};
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+    use std::time::Duration;
+
+    use uuid::Uuid;
+    use wire::host::HostPort;
+    use wire::ids::ClusterId;
+
+    use super::keys::KEYS;
+    use super::*;
+
+    fn load(text: &str, environment: &[(&str, &str)]) -> anyhow::Result<Config> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("node.toml");
+        std::fs::write(&file, text).unwrap();
+        let environment =
+            environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        Config::load(Some(&file), environment)
+    }
+
+    #[test]
+    fn every_key_is_documented_and_every_documented_key_exists() {
+        let mut config = Config::default();
+        config.om.dir = Some("om".into());
+        config.scm.dir = Some("scm".into());
+        let path = Some(PathBuf::from("p"));
+        for option in [
+            &mut config.cluster.key_file,
+            &mut config.cluster.marker_dir,
+            &mut config.cluster.credentials_file,
+            &mut config.s3.certificate,
+            &mut config.s3.key,
+            &mut config.s3.access_log,
+            &mut config.vault.token_file,
+            &mut config.vault.ca,
+            &mut config.admin.certificate,
+            &mut config.admin.key,
+            &mut config.console.certificate,
+            &mut config.console.key,
+            &mut config.internal.certificate,
+            &mut config.internal.key,
+            &mut config.internal.ca,
+        ] {
+            option.clone_from(&path);
+        }
+        config.cluster.id = Some(ClusterId::default());
+        config.internal.advertise = Some(HostPort::new("a:1").unwrap());
+        config.console.address = Some(config.s3.address);
+        config.console.s3_url = Some("u".into());
+        config.vault.address = Some("u".into());
+        (config.om.raft_id, config.scm.raft_id) = (Some(1), Some(1));
+        (config.om.incarnation, config.scm.incarnation) = (Some(Uuid::nil()), Some(Uuid::nil()));
+        config.meta.push(MetaNode {
+            name: "a".into(),
+            raft_id: 1,
+            address: HostPort::new("a:1").unwrap(),
+            incarnation: Uuid::nil(),
+        });
+        let user = User {
+            id: "u".into(),
+            display_name: "u".into(),
+            email: Some("e".into()),
+            access_key: "a".into(),
+            secret_key: "s".into(),
+        };
+        config.users.push(user);
+        let table = toml::Table::try_from(&config).unwrap();
+        let mut seen = Vec::new();
+        for (name, value) in &table {
+            match value {
+                toml::Value::Table(section) => {
+                    seen.extend(section.keys().map(|key| format!("{name}.{key}")))
+                }
+                toml::Value::Array(items) if items.first().is_some_and(toml::Value::is_table) => {
+                    seen.extend(
+                        items[0].as_table().unwrap().keys().map(|key| format!("{name}.{key}")),
+                    );
+                }
+                _ => seen.push(name.clone()),
+            }
+        }
+        let mut documented: Vec<String> = KEYS.iter().map(|(key, _)| (*key).to_owned()).collect();
+        documented.sort();
+        seen.sort();
+        assert_eq!(seen, documented);
+    }
+
+    #[test]
+    fn every_key_stands_in_the_manual() {
+        let manual = include_str!("../../../docs/configuration.md");
+        for (key, meaning) in KEYS {
+            assert!(manual.contains(&format!("| `{key}` |")), "{key}");
+            assert!(manual.contains(meaning), "{key}: {meaning}");
+        }
+    }
+
+    #[test]
+    fn unknown_key_names_the_nearest() {
+        let error = format!("{:#}", load("[om]\ndelete_grase = \"1h\"", &[]).unwrap_err());
+        assert!(
+            error.contains("unknown key `om.delete_grase`; did you mean `om.delete_grace`?"),
+            "{error}"
+        );
+        let error = format!("{:#}", load("bucket = []", &[]).unwrap_err());
+        assert!(error.contains("did you mean `buckets`?"), "{error}");
+        let error = format!("{:#}", load("", &[("FERROZONE_S3__REGIN", "x")]).unwrap_err());
+        assert!(error.contains("did you mean `s3.region`?"), "{error}");
+    }
+
+    #[test]
+    fn environment_overrides_file() {
+        let text = "[om]\ndelete_grace = \"2h\"\n[s3]\nregion = \"file\"";
+        let environment = [
+            ("FERROZONE_S3__REGION", "env"),
+            ("FERROZONE_S3__STRICT_REGION", "true"),
+            ("FERROZONE_SCM__CONTAINER_SIZE", "16MiB"),
+            ("FERROZONE_ROOT_USER", "not a key"),
+        ];
+        let config = load(text, &environment).unwrap();
+        assert_eq!(config.om.delete_grace.0, Duration::from_secs(7200));
+        assert_eq!((config.s3.region.as_str(), config.s3.strict_region), ("env", true));
+        assert_eq!(config.scm.container_size, Size(16 << 20));
+    }
+
+    #[test]
+    fn text_from_the_environment_may_look_like_a_number_or_a_boolean() {
+        let environment = [
+            ("FERROZONE_NODE__NAME", "17"),
+            ("FERROZONE_NODE__RACK", "true"),
+            ("FERROZONE_OM__DIR", "0x10"),
+            ("FERROZONE_S3__REGION", "\"quoted\""),
+            ("FERROZONE_S3__CONNECTIONS_MAX", "17"),
+        ];
+        let config = load("", &environment).unwrap();
+        assert_eq!((config.node.name.as_str(), config.node.rack.as_str()), ("17", "true"));
+        assert!(config.om_dir().ends_with("0x10"));
+        assert_eq!((config.s3.region.as_str(), config.s3.connections_max), ("quoted", 17));
+        let error =
+            format!("{:#}", load("", &[("FERROZONE_S3__CONNECTIONS_MAX", "-1")]).unwrap_err());
+        assert!(error.contains("-1"), "{error}");
+    }
+
+    #[test]
+    fn a_short_day_needs_a_second_word_in_a_cluster() {
+        let check = |hosts: [&str; 2], is_allowed| {
+            let mut config = Config::default();
+            config.om.lifecycle_day = Span(Duration::from_secs(10));
+            config.om.lifecycle_day_in_cluster = is_allowed;
+            config.meta.extend(hosts.map(|host| MetaNode {
+                name: host.into(),
+                raft_id: 1,
+                address: HostPort::new(&format!("{host}:1")).unwrap(),
+                incarnation: Uuid::nil(),
+            }));
+            config.check_lifecycle_day().map_err(|error| error.to_string())
+        };
+        assert_eq!(check(["a", "a"], false), Ok(()));
+        assert_eq!(check(["a", "b"], true), Ok(()));
+        assert!(
+            check(["a", "b"], false).unwrap_err().contains("om.lifecycle_day_in_cluster = true")
+        );
+    }
+
+    #[test]
+    fn nonsense_is_refused_with_the_way_to_write_it() {
+        for (text, part) in [
+            ("[om]\ndelete_grace = \"soon\"", "write 500ms"),
+            ("[om]\ndelete_grace = 10", "10 has no unit"),
+            ("[om]\ncache = \"much\"", "is no size"),
+            ("[om]\nlifecycle_day = \"25h\"", "it must be 24h"),
+            ("[scm]\ncontainer_size = \"1KiB\"", "must be 4MiB to 16GiB"),
+            (
+                "[s3]\ndomains = [\"s3.a.test\"]\nwebsite_domains = [\"A.test\"]",
+                "all names under A.test are websites",
+            ),
+            ("[s3]\nsingle_replica_classes = [\"GLACIER\"]", "there is no class GLACIER"),
+            ("[console]\ns3_url = \"s3.example.com\"", "write https://s3.example.com"),
+            ("[console]\ns3_url = \"https://a.test/s3\"", "without a path"),
+            (
+                "[[users]]\nid = \"u\"\ndisplay_name = \"u\"\naccess_key = \"k\"\nsecret_key = \
+                 \"s\"",
+                "needs 3 characters",
+            ),
+        ] {
+            let error = format!("{:#}", load(text, &[]).unwrap_err());
+            assert!(error.contains(part), "{error}");
+        }
+    }
+}

@@ -1,0 +1,452 @@
+//! The sections of the configuration with their defaults, and the values derived from them.
+
+#![expect(missing_docs, reason = "each field is a key, which `keys` and the manual explain")]
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::anyhow;
+use gateway::TrustedProxies;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+use wire::block::Replication;
+use wire::host::HostPort;
+use wire::ids::ClusterId;
+use wire::om::StorageClass;
+
+use super::topology::{MetaNode, Role};
+use super::units::{Size, Span};
+use crate::files::credentials_file;
+
+/// The whole configuration, with its defaults.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    pub data_dir: PathBuf,
+    pub buckets: Vec<String>,
+    pub log: String,
+    pub node: Node,
+    pub cluster: ClusterFiles,
+    pub s3: S3,
+    pub vault: Vault,
+    pub admin: Admin,
+    pub console: Console,
+    pub internal: Internal,
+    pub om: Om,
+    pub scm: Scm,
+    pub datanode: Datanode,
+    pub meta: Vec<MetaNode>,
+    pub users: Vec<User>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            data_dir: PathBuf::from("./ferrozone-data"),
+            buckets: Vec::new(),
+            log: "info".to_owned(),
+            node: Node::default(),
+            cluster: ClusterFiles::default(),
+            s3: S3::default(),
+            vault: Vault::default(),
+            admin: Admin::default(),
+            console: Console::default(),
+            internal: Internal::default(),
+            om: Om::default(),
+            scm: Scm::default(),
+            datanode: Datanode::default(),
+            meta: Vec::new(),
+            users: Vec::new(),
+        }
+    }
+}
+
+/// Settings of this node as a whole.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Node {
+    pub name: String,
+    pub roles: Vec<Role>,
+    pub rack: String,
+}
+
+impl Default for Node {
+    fn default() -> Self {
+        Self { name: "node1".to_owned(), roles: Role::ALL.to_vec(), rack: String::new() }
+    }
+}
+
+/// The cluster this node belongs to.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterFiles {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<ClusterId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_file: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub marker_dir: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub credentials_file: Option<PathBuf>,
+}
+
+/// Where HashiCorp Vault is, if it has the named encryption keys.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Vault {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
+    pub engine: String,
+}
+
+impl Default for Vault {
+    fn default() -> Self {
+        Self { address: None, token_file: None, ca: None, engine: "transit".to_owned() }
+    }
+}
+
+/// Settings of the gateway.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct S3 {
+    pub address: SocketAddr,
+    pub region: String,
+    pub strict_region: bool,
+    pub sigv2_presign: bool,
+    pub sigv2_header: bool,
+    pub new_buckets_open: bool,
+    pub single_replica_classes: Vec<String>,
+    pub customer_keys_without_tls: bool,
+    pub domains: Vec<String>,
+    pub website_domains: Vec<String>,
+    pub connections_max: usize,
+    pub trusted_proxies: Vec<String>,
+    pub body_memory: Size,
+    pub shutdown_deadline: Span,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access_log: Option<PathBuf>,
+    pub access_log_days: usize,
+    pub access_log_size: Size,
+    pub bucket_log_interval: Span,
+    pub witness: bool,
+}
+
+impl Default for S3 {
+    fn default() -> Self {
+        Self {
+            // Loopback, so that nothing is served over a network by accident.
+            address: SocketAddr::from(([127, 0, 0, 1], 9000)),
+            region: "us-east-1".to_owned(),
+            strict_region: false,
+            sigv2_presign: true,
+            sigv2_header: true,
+            new_buckets_open: false,
+            single_replica_classes: vec!["REDUCED_REDUNDANCY".to_owned()],
+            customer_keys_without_tls: false,
+            domains: vec!["localhost".to_owned()],
+            // Browsers send all names under localhost to this machine.
+            website_domains: vec!["s3-website.localhost".to_owned()],
+            // Each connection takes one open file. This is half of the usual hard limits or far
+            // less.
+            connections_max: 4096,
+            trusted_proxies: Vec::new(),
+            // Keeps the whole server under 256 MiB of memory with 64 large uploads.
+            body_memory: Size(96 << 20),
+            shutdown_deadline: Span(Duration::from_secs(25)),
+            certificate: None,
+            key: None,
+            access_log: None,
+            access_log_days: 30,
+            access_log_size: Size(10 << 30),
+            bucket_log_interval: Span(Duration::from_secs(300)),
+            witness: false,
+        }
+    }
+}
+
+/// Settings of the operators' port.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Admin {
+    pub address: SocketAddr,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
+    pub disk_full_percent: u64,
+}
+
+impl Default for Admin {
+    fn default() -> Self {
+        Self {
+            address: SocketAddr::from(([127, 0, 0, 1], 9001)),
+            certificate: None,
+            key: None,
+            disk_full_percent: 90,
+        }
+    }
+}
+
+/// Settings of the web console.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Console {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s3_url: Option<String>,
+}
+
+/// How the roles of one process reach each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Transport {
+    /// By direct calls.
+    #[serde(alias = "inprocess")]
+    InProcess,
+    /// Over HTTP on loopback, as between processes.
+    Http,
+}
+
+/// Settings of the internal listener.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Internal {
+    pub transport: Transport,
+    pub address: SocketAddr,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub advertise: Option<HostPort>,
+    pub tls: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
+}
+
+impl Default for Internal {
+    fn default() -> Self {
+        Self {
+            transport: Transport::InProcess,
+            address: SocketAddr::from(([127, 0, 0, 1], 0)),
+            advertise: None,
+            tls: false,
+            certificate: None,
+            key: None,
+            ca: None,
+        }
+    }
+}
+
+/// How many replicas a key has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Replicas {
+    /// On one datanode.
+    One,
+    /// On three.
+    Three,
+}
+
+impl From<Replicas> for Replication {
+    fn from(replicas: Replicas) -> Self {
+        match replicas {
+            Replicas::One => Self::One,
+            Replicas::Three => Self::Three,
+        }
+    }
+}
+
+/// Settings of OM.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Om {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub raft_id: Option<u64>,
+    pub join: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<Uuid>,
+    pub replication: Replicas,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dir: Option<PathBuf>,
+    pub cache: Size,
+    pub delete_grace: Span,
+    pub open_key_expire_after: Span,
+    pub open_key_scan_interval: Span,
+    pub deletion_interval: Span,
+    pub lifecycle_day: Span,
+    pub lifecycle_day_in_cluster: bool,
+    pub log_segment: Size,
+}
+
+impl Default for Om {
+    fn default() -> Self {
+        Self {
+            raft_id: None,
+            join: false,
+            incarnation: None,
+            replication: Replicas::One,
+            dir: None,
+            // Memory is taken only as it is used, and the kernel's page cache holds the rest.
+            cache: Size(64 << 20),
+            // Longer than a token is valid: 30 minutes plus clock skew.
+            delete_grace: Span(Duration::from_secs(3600)),
+            open_key_expire_after: Span(Duration::from_secs(7 * 86_400)),
+            open_key_scan_interval: Span(Duration::from_secs(300)),
+            deletion_interval: Span(Duration::from_secs(10)),
+            lifecycle_day: Span(Duration::from_secs(86_400)),
+            lifecycle_day_in_cluster: false,
+            log_segment: Size(64 << 20),
+        }
+    }
+}
+
+/// Settings of SCM.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Scm {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub raft_id: Option<u64>,
+    pub join: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<Uuid>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dir: Option<PathBuf>,
+    pub container_size: Size,
+    pub open_containers: usize,
+    pub stale_after: Span,
+    pub dead_after: Span,
+    pub repair_delay: Span,
+    pub repair_bandwidth: Size,
+    pub copies_max: usize,
+}
+
+impl Default for Scm {
+    fn default() -> Self {
+        Self {
+            raft_id: None,
+            join: false,
+            incarnation: None,
+            dir: None,
+            container_size: Size(5 << 30),
+            open_containers: 1,
+            stale_after: Span(Duration::from_secs(15)),
+            dead_after: Span(Duration::from_secs(60)),
+            // Long enough for a node to restart or to have a disk replaced.
+            repair_delay: Span(Duration::from_secs(300)),
+            // A tenth of a 10 Gbit/s network, which leaves the rest for users' traffic.
+            repair_bandwidth: Size(128 << 20),
+            copies_max: 4,
+        }
+    }
+}
+
+/// Settings of the datanode.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Datanode {
+    pub dirs: Vec<PathBuf>,
+    pub reserve: Size,
+    pub growth_step: Size,
+    pub heartbeat_interval: Span,
+}
+
+impl Default for Datanode {
+    fn default() -> Self {
+        Self {
+            dirs: Vec::new(),
+            reserve: Size(256 << 20),
+            growth_step: Size(64 << 20),
+            heartbeat_interval: Span(Duration::from_secs(1)),
+        }
+    }
+}
+
+/// A user other than the root user.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct User {
+    pub id: String,
+    pub display_name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub email: Option<String>,
+    pub access_key: String,
+    pub secret_key: String,
+}
+
+impl fmt::Debug for User {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "User({}, {}, ***)", self.id, self.access_key)
+    }
+}
+
+impl Config {
+    /// Returns the reverse proxies in front of the S3 port.
+    pub(crate) fn trusted_proxies(&self) -> anyhow::Result<TrustedProxies> {
+        TrustedProxies::parse(&self.s3.trusted_proxies)
+            .map_err(|why| anyhow!("s3.trusted_proxies: {why}"))
+    }
+
+    /// Returns the storage classes whose objects have one replica.
+    pub(crate) fn single_replica_classes(&self) -> anyhow::Result<Vec<StorageClass>> {
+        let find = |name: &String| {
+            let known = StorageClass::ALL.map(StorageClass::name).join(", ");
+            StorageClass::from_name(name).ok_or_else(|| {
+                anyhow!("s3.single_replica_classes: there is no class {name}, only {known}")
+            })
+        };
+        self.s3.single_replica_classes.iter().map(find).collect()
+    }
+
+    /// Returns the file with the cluster's id and key.
+    pub fn cluster_file(&self) -> PathBuf {
+        self.cluster.key_file.clone().unwrap_or_else(|| self.data_dir.join("cluster.json"))
+    }
+
+    /// Returns the directory of the markers that record which replicas of the metadata this node
+    /// has had.
+    pub fn marker_dir(&self) -> PathBuf {
+        let given = self.cluster.marker_dir.clone();
+        let beside = || self.cluster_file().parent().map(Path::to_owned);
+        given.or_else(beside).unwrap_or_else(|| self.data_dir.clone())
+    }
+
+    /// Returns the file with the root user's credentials.
+    pub fn credentials_file(&self) -> PathBuf {
+        let given = self.cluster.credentials_file.clone();
+        given.unwrap_or_else(|| credentials_file(&self.data_dir))
+    }
+
+    /// Returns the directory of OM's state.
+    pub fn om_dir(&self) -> PathBuf {
+        self.om.dir.clone().unwrap_or_else(|| self.data_dir.join("om"))
+    }
+
+    /// Returns the directory of SCM's state.
+    pub fn scm_dir(&self) -> PathBuf {
+        self.scm.dir.clone().unwrap_or_else(|| self.data_dir.join("scm"))
+    }
+
+    /// Returns the directories of the datanode, one per disk.
+    pub fn disk_dirs(&self) -> Vec<PathBuf> {
+        match self.datanode.dirs.as_slice() {
+            [] => vec![self.data_dir.join("disk1")],
+            dirs => dirs.to_vec(),
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Sizes and spans of time, as people write them.
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// Bytes, written as `64MiB`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "TextOrNumber", into = "String")]
+pub struct Size(pub u64);
+
+/// A span of time, written as `10s`, `1h`, `7d`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "TextOrNumber", into = "String")]
+pub struct Span(pub Duration);
+
+/// A size or a span of time as TOML or the environment gives it.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum TextOrNumber {
+    Text(String),
+    Number(u64),
+}
+
+impl FromStr for Size {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let size = bytesize::ByteSize::from_str(text);
+        size.map(|size| Self(size.as_u64()))
+            .map_err(|_| format!("{text:?} is no size; write 64MiB or 5GiB"))
+    }
+}
+
+impl TryFrom<TextOrNumber> for Size {
+    type Error = String;
+
+    fn try_from(value: TextOrNumber) -> Result<Self, String> {
+        match value {
+            TextOrNumber::Number(bytes) => Ok(Self(bytes)),
+            TextOrNumber::Text(text) => text.parse(),
+        }
+    }
+}
+
+impl From<Size> for String {
+    fn from(size: Size) -> String {
+        bytesize::ByteSize(size.0).display().iec().to_string()
+    }
+}
+
+impl FromStr for Span {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let refuse = || format!("{text:?} is no span of time; write 500ms, 10s, 5m, 1h or 7d");
+        let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+        let number: u64 = digits.trim().parse().map_err(|_| refuse())?;
+        let unit_ms = match text[digits.len()..].trim() {
+            "ms" => 1,
+            "s" => 1000,
+            "m" | "min" => 60_000,
+            "h" => 3_600_000,
+            "d" => 86_400_000,
+            _ => return Err(refuse()),
+        };
+        Ok(Self(Duration::from_millis(number.checked_mul(unit_ms).ok_or_else(refuse)?)))
+    }
+}
+
+impl TryFrom<TextOrNumber> for Span {
+    type Error = String;
+
+    fn try_from(value: TextOrNumber) -> Result<Self, String> {
+        match value {
+            TextOrNumber::Number(number) => Err(format!("{number} has no unit; write {number}s")),
+            TextOrNumber::Text(text) => text.parse(),
+        }
+    }
+}
+
+impl From<Span> for String {
+    fn from(span: Span) -> String {
+        format!("{}ms", span.0.as_millis())
+    }
+}
+
+impl Span {
+    /// Whole milliseconds.
+    pub fn as_ms(self) -> u64 {
+        self.0.as_millis() as u64
+    }
+}

@@ -1,0 +1,112 @@
+//! Refuses values that would not work.
+//!
+//! Not here: whether the keys of a node in a cluster fit together (`topology`).
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, bail};
+use wire::lifecycle::Day;
+
+use super::sections::Config;
+
+impl Config {
+    /// Refuses settings that would not work, and says why.
+    pub(super) fn check(&self) -> anyhow::Result<()> {
+        self.check_cluster()?;
+        if self.scm.dead_after.0 <= self.scm.stale_after.0 {
+            bail!("scm.dead_after must be longer than scm.stale_after");
+        }
+        if self.s3.access_log_days == 0 {
+            bail!("s3.access_log_days must be at least 1");
+        }
+        if self.s3.access_log_size.0 < 1 << 20 {
+            bail!("s3.access_log_size must be at least 1MiB");
+        }
+        if self.s3.bucket_log_interval.0.is_zero() {
+            bail!("s3.bucket_log_interval must be longer than 0");
+        }
+        if self.scm.copies_max == 0 {
+            bail!("scm.copies_max must be at least 1, or nothing is ever repaired");
+        }
+        const CONTAINER_MIN: u64 = 4 << 20;
+        if !(CONTAINER_MIN..=16 << 30).contains(&self.scm.container_size.0) {
+            bail!(
+                "scm.container_size is {}; it must be 4MiB to 16GiB",
+                String::from(self.scm.container_size)
+            );
+        }
+        if self.scm.container_size.0 < 2 << 30 {
+            tracing::warn!("scm.container_size is below 2GiB: meant for tests");
+        }
+        if self.scm.open_containers == 0 || self.s3.connections_max == 0 {
+            bail!("scm.open_containers and s3.connections_max must be at least 1");
+        }
+        self.check_lifecycle_day()?;
+        self.trusted_proxies()?;
+        self.single_replica_classes()?;
+        self.check_domains()?;
+        self.check_console()?;
+        if self.s3.body_memory.0 < 8 << 20 {
+            bail!("s3.body_memory must be at least 8MiB");
+        }
+        let mut access_keys = BTreeSet::new();
+        for user in &self.users {
+            if user.access_key.len() < 3 || user.secret_key.len() < 8 {
+                bail!("user {}: the access key needs 3 characters and the secret key 8", user.id);
+            }
+            if !access_keys.insert(&user.access_key) {
+                bail!("access key {} is given to two users", user.access_key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a shorter day for lifecycle rules where it looks like a mistake.
+    pub(super) fn check_lifecycle_day(&self) -> anyhow::Result<()> {
+        let day = self.om.lifecycle_day;
+        let whole_ms = Day::REAL.ms();
+        if !(100..=whole_ms).contains(&day.as_ms()) {
+            bail!(
+                "om.lifecycle_day is {}; it must be 24h, or for tests 100ms to 24h",
+                String::from(day)
+            );
+        }
+        let hosts: BTreeSet<&str> = self.meta.iter().map(|meta| meta.address.host()).collect();
+        if day.as_ms() < whole_ms && hosts.len() > 1 && !self.om.lifecycle_day_in_cluster {
+            bail!(
+                "om.lifecycle_day is shorter than 24h in a cluster of several hosts: lifecycle \
+                 rules would delete objects too early. Remove it, or set \
+                 om.lifecycle_day_in_cluster = true if all data is for tests"
+            );
+        }
+        Ok(())
+    }
+
+    /// Refuses a domain of the S3 API that belongs to websites.
+    fn check_domains(&self) -> anyhow::Result<()> {
+        for domain in &self.s3.domains {
+            let lower = format!(".{}", domain.to_ascii_lowercase());
+            let is_below =
+                |site: &&String| lower.ends_with(&format!(".{}", site.to_ascii_lowercase()));
+            if let Some(site) = self.s3.website_domains.iter().find(is_below) {
+                bail!(
+                    "s3.domains has {domain}, but all names under {site} are websites \
+                     (s3.website_domains). Give one of them another domain"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses a URL to which no path can be added.
+    fn check_console(&self) -> anyhow::Result<()> {
+        let Some(url) = &self.console.s3_url else { return Ok(()) };
+        let parsed: axum::http::Uri =
+            url.parse().with_context(|| format!("console.s3_url: {url}"))?;
+        let is_http = matches!(parsed.scheme_str(), Some("http" | "https"));
+        if !is_http || parsed.path() != "/" || parsed.query().is_some() {
+            bail!("console.s3_url is {url}; write https://s3.example.com, without a path");
+        }
+        Ok(())
+    }
+}

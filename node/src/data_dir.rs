@@ -1,0 +1,37 @@
+//! Creates the data directory.
+
+use std::path::Path;
+
+use anyhow::Context;
+use platform::disk::{LOST_AND_FOUND, close_to_others, make_private};
+
+use crate::config::Config;
+use crate::foreign_data;
+
+/// Creates the data directory and closes it to other users, unless it belongs to another store.
+pub(crate) fn prepare(config: &Config) -> anyhow::Result<()> {
+    foreign_data::check(config)?;
+
+    let made =
+        make_private(&config.data_dir).and_then(|()| close_to_others(&config.data_dir, is_ours));
+    made.with_context(|| {
+        format!(
+            "create data directory {}; the server runs as uid {}, which must be allowed to write \
+             there",
+            config.data_dir.display(),
+            rustix::process::getuid().as_raw()
+        )
+    })
+}
+
+/// Returns whether a server creates an entry of this name in its data directory. A directory that
+/// holds anything else, such as a home directory, is not closed to other users; only what the
+/// server creates in it is.
+fn is_ours(entry: &std::fs::DirEntry) -> bool {
+    const DIRECTORIES: &[&str] = &["om", "scm", "disk1", LOST_AND_FOUND];
+    const FILES: &[&str] = &["cluster", "credentials", "contacts", "endpoints", "lived"];
+    let name = entry.file_name();
+    let path = Path::new(&name);
+    let is_file = |stem: &&str| path.file_stem() == Some(stem.as_ref());
+    DIRECTORIES.iter().any(|known| name == *known) || FILES.iter().any(is_file)
+}

@@ -1,0 +1,63 @@
+//! Reads and writes the small JSON files of a node, which may hold secrets.
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail};
+use serde::{Deserialize, Serialize};
+
+/// Returns the path of the root credentials.
+pub(crate) fn credentials_file(data_dir: &Path) -> PathBuf {
+    data_dir.join("credentials.json")
+}
+
+/// Reads a JSON file. `None` if it does not exist.
+pub fn read_json<T: for<'de> Deserialize<'de>>(file: &Path) -> anyhow::Result<Option<T>> {
+    match fs::read(file) {
+        Ok(bytes) => serde_json::from_slice(&bytes)
+            .map(Some)
+            .with_context(|| format!("{} is damaged", file.display())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("read {}", file.display())),
+    }
+}
+
+/// Refuses a secret that every user of the machine can read.
+pub(crate) fn check_private(file: &Path) -> anyhow::Result<()> {
+    let metadata = fs::metadata(file).with_context(|| format!("look at {}", file.display()))?;
+    if metadata.permissions().mode() & 0o007 != 0 {
+        bail!("{0} can be read by every user of this machine: chmod 600 {0}", file.display());
+    }
+    Ok(())
+}
+
+/// Writes a JSON file completely or not at all, durably, and readable only by this user.
+pub fn write_json(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
+    let write = || -> anyhow::Result<()> {
+        let fresh = file.with_extension("new");
+        let mut options = fs::OpenOptions::new();
+        let mut handle =
+            options.write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
+        handle.write_all(&serde_json::to_vec_pretty(value)?)?;
+        handle.sync_all()?;
+        fs::rename(&fresh, file)?;
+        let dir = file.parent().context("the file has no directory")?;
+        fs::File::open(dir)?.sync_all()?;
+        Ok(())
+    };
+    write().with_context(|| format!("write {}", file.display()))
+}
+
+/// Writes a file that the server can do without. On a full disk it starts anyway, because users
+/// must be able to delete.
+pub(crate) fn write_if_room(file: &Path, value: &impl Serialize) -> anyhow::Result<()> {
+    let Err(error) = write_json(file, value) else { return Ok(()) };
+    let cause = error.root_cause().downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+    if !matches!(cause, Some(std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)) {
+        return Err(error);
+    }
+    tracing::warn!(file = %file.display(), "the disk is full: this file is not written, and may be out of date");
+    Ok(())
+}

@@ -1,0 +1,39 @@
+//! One node of Ferrozone: its configuration, its identity, its ports, and the roles that it runs.
+//!
+//! [`Node::start`] opens a node, [`Node::ready`] joins the cluster and serves S3, and
+//! [`Node::shutdown`] stops it. A server with all roles is a cluster of one.
+//!
+//! Code map:
+//! * `node`: the order of start and stop;
+//! * [`config`], [`identity`], `endpoints`, [`files`]: what a node is told, and what it keeps;
+//! * `data_dir`, `foreign_data`, `mount_check`: checks of directories before a start;
+//! * `roles`, `contacts`, [`offline`]: OM, SCM and the datanode, and their links to other nodes;
+//! * `listeners`, `s3`, `vault`, `admin_port`, `backup`, `console`: the ports and what they serve.
+//!
+//! Not here: what the roles do, and what belongs to the whole process, such as arguments, signals,
+//! the log's output and the runtime (`ferrozone server`).
+
+mod admin_port;
+mod backup;
+pub mod config;
+mod console;
+mod contacts;
+mod data_dir;
+mod endpoints;
+mod error;
+pub mod files;
+mod foreign_data;
+pub mod identity;
+mod listeners;
+mod mount_check;
+mod node;
+pub mod offline;
+mod roles;
+mod s3;
+pub mod systemd;
+mod vault;
+
+pub use self::endpoints::Endpoints;
+pub use self::error::Unusable;
+pub use self::listeners::Certificates;
+pub use self::node::Node;

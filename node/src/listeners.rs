@@ -1,0 +1,129 @@
+//! The ports of a node and their certificates.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Context;
+use client::http::tls::{Tls, TlsFiles};
+use futures_util::future::join_all;
+use tokio::net::TcpListener;
+
+use crate::config::{Config, Role};
+use crate::endpoints::Endpoints;
+use crate::error::Unusable;
+
+/// Where the console of a single server is, if the port is free.
+const CONSOLE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9003);
+
+/// The certificates of the ports that use TLS. They are read again when their files change.
+#[derive(Debug, Clone)]
+pub struct Certificates {
+    pub(crate) s3: Option<Arc<Tls>>,
+    pub(crate) admin: Option<Arc<Tls>>,
+    pub(crate) console: Option<Arc<Tls>>,
+    pub(crate) internal: Option<Arc<Tls>>,
+}
+
+impl Certificates {
+    pub(crate) fn open(config: &Config) -> anyhow::Result<Self> {
+        let Config { s3, admin, console, internal, .. } = config;
+        Ok(Self {
+            s3: open_tls(&s3.certificate, &s3.key, None)?,
+            admin: open_tls(&admin.certificate, &admin.key, None)?,
+            console: open_tls(&console.certificate, &console.key, None)?,
+            internal: match internal.tls {
+                true => open_tls(&internal.certificate, &internal.key, internal.ca.clone())?,
+                false => None,
+            },
+        })
+    }
+
+    /// Reads all certificates again now. If a new one is unusable, that is logged and the old one
+    /// stays in use.
+    pub async fn reload(&self) {
+        let all = [&self.s3, &self.admin, &self.console, &self.internal];
+        join_all(all.into_iter().flatten().cloned().map(Tls::force_reload)).await;
+    }
+}
+
+fn open_tls(
+    certificate: &Option<PathBuf>,
+    key: &Option<PathBuf>,
+    authority: Option<PathBuf>,
+) -> anyhow::Result<Option<Arc<Tls>>> {
+    let (Some(certificate), Some(key)) = (certificate.clone(), key.clone()) else {
+        return Ok(None);
+    };
+    let tls = Tls::open(TlsFiles { certificate, key, authority }).context(Unusable)?;
+    tls.watch();
+    Ok(Some(tls))
+}
+
+/// The ports for users and operators. The port for other nodes belongs to `roles`.
+pub(crate) struct Listeners {
+    pub(crate) s3: Option<TcpListener>,
+    pub(crate) admin: TcpListener,
+    pub(crate) console: Option<TcpListener>,
+}
+
+impl Listeners {
+    pub(crate) async fn bind(config: &Config) -> anyhow::Result<Self> {
+        let s3 = match config.has_role(Role::Gateway) {
+            true => Some(bind("s3.address", config.s3.address).await?),
+            false => None,
+        };
+        let admin = bind("admin.address", config.admin.address).await?;
+        Ok(Self { s3, admin, console: bind_console(config).await? })
+    }
+
+    pub(crate) fn endpoints(
+        &self,
+        config: &Config,
+        certificates: &Certificates,
+    ) -> anyhow::Result<Endpoints> {
+        let url = |listener: &TcpListener, tls| {
+            listener.local_addr().map(|address| format!("{}://{address}", scheme(tls)))
+        };
+        let s3 = self.s3.as_ref().map(|listener| url(listener, &certificates.s3));
+        let console = self.console.as_ref().map(|listener| url(listener, &certificates.console));
+
+        Ok(Endpoints {
+            s3: s3.transpose()?.unwrap_or_default(),
+            admin: url(&self.admin, &certificates.admin)?,
+            console: console.transpose()?,
+            region: config.s3.region.clone(),
+            credentials_file: Some(std::path::absolute(config.credentials_file())?),
+        })
+    }
+}
+
+pub(crate) fn scheme(tls: &Option<Arc<Tls>>) -> &'static str {
+    if tls.is_some() { "https" } else { "http" }
+}
+
+pub(crate) async fn bind(key: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
+    TcpListener::bind(address)
+        .await
+        .with_context(|| format!("listen on {address} ({key}); is another server running there?"))
+        .context(Unusable)
+}
+
+/// Opens the console's port. None if this process has no gateway, or is a cluster's and has no
+/// `console.address`.
+async fn bind_console(config: &Config) -> anyhow::Result<Option<TcpListener>> {
+    const KEY: &str = "console.address";
+    if !config.has_role(Role::Gateway) {
+        return Ok(None);
+    }
+    match config.console.address {
+        Some(address) => bind(KEY, address).await.map(Some),
+        None if config.is_cluster() => Ok(None),
+        // Nobody asked for this port. If another program has it, the server must start all the
+        // same.
+        None => match TcpListener::bind(CONSOLE_ADDRESS).await {
+            Ok(listener) => Ok(Some(listener)),
+            Err(_) => bind(KEY, SocketAddr::new(CONSOLE_ADDRESS.ip(), 0)).await.map(Some),
+        },
+    }
+}

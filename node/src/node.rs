@@ -1,0 +1,221 @@
+//! The life of a node: starts the roles in order, and stops callers before those they call.
+//!
+//! ```text
+//!   start:     data directory -> identity -> listeners bound -> roles opened -> admin API
+//!   ready:     datanode registered -> OM has a leader -> users -> buckets -> gateway
+//!   shutdown:  gateway finishes requests -> OM -> datanode -> SCM -> operators' port
+//! ```
+//!
+//! Invariant: the operators' port answers before the roles open. It reports ready only when the
+//! node has started fully.
+
+use std::io;
+use std::sync::Arc;
+
+use admin::Readiness;
+use anyhow::Context;
+use axum::Router;
+use client::http::{Throttle, serve_operators};
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use wire::cluster_key::ClusterKey;
+
+use crate::admin_port::{self, AdminApi};
+use crate::config::{Config, Role};
+use crate::console::{self, OwnGateway};
+use crate::endpoints::Endpoints;
+use crate::error::Unusable;
+use crate::files::write_if_room;
+use crate::identity::{Cluster, Credentials, Origin};
+use crate::listeners::{Certificates, Listeners, scheme};
+use crate::roles::Roles;
+use crate::{data_dir, mount_check, s3};
+
+/// The task that serves a port.
+type ServerTask = JoinHandle<io::Result<()>>;
+
+/// A running node. Dropping it closes its ports, but only [`Node::shutdown`] stops it in order.
+pub struct Node {
+    config: Config,
+    cluster: Cluster,
+    root: Credentials,
+    root_origin: Origin,
+    endpoints: Endpoints,
+    certificates: Certificates,
+    readiness: Readiness,
+    /// Counts wrong signatures for S3 and the admin API together.
+    throttle: Arc<Throttle>,
+    roles: Roles,
+    gateway: Arc<OwnGateway>,
+    /// The S3 port, until the gateway takes it.
+    s3_listener: Option<TcpListener>,
+    s3_task: Option<ServerTask>,
+    console_task: Option<ServerTask>,
+    admin_task: ServerTask,
+    /// Closes the ports of S3 and the console.
+    draining: CancellationToken,
+    /// Closes all ports when it is dropped.
+    stop_guard: DropGuard,
+}
+
+impl Node {
+    /// Binds the ports and opens the roles. It does not wait for other nodes; [`Node::ready`] does.
+    ///
+    /// # Errors
+    ///
+    /// The error contains [`Unusable`] if the configuration or a directory is at fault.
+    pub async fn start(config: Config) -> anyhow::Result<Self> {
+        config.check_files().context(Unusable)?;
+        data_dir::prepare(&config).context(Unusable)?;
+        mount_check::check(&config).context(Unusable)?;
+
+        let cluster = Cluster::establish(&config).context(Unusable)?;
+        let (root, root_origin) =
+            Credentials::establish(&config.credentials_file(), |name| std::env::var(name).ok())
+                .context(Unusable)?;
+
+        let certificates = Certificates::open(&config)?;
+        let listeners = Listeners::bind(&config).await?;
+        let endpoints = listeners.endpoints(&config, &certificates)?;
+
+        let stopping = CancellationToken::new();
+        let draining = stopping.child_token();
+        let stop_guard = stopping.clone().drop_guard();
+
+        // Recovery may take long, so the operators' port and the console answer before it.
+        let readiness = Readiness::waiting("the roles of this process");
+        let api = AdminApi::default();
+        let admin_task = tokio::spawn(serve_operators(
+            listeners.admin,
+            certificates.admin.clone(),
+            admin_port::router(&config, readiness.clone(), api.clone())?,
+            stopping.clone().cancelled_owned(),
+        ));
+
+        let gateway = Arc::new(OwnGateway::default());
+        let s3_address = listeners.s3.as_ref().map(TcpListener::local_addr).transpose()?;
+        let console_task = s3_address.zip(listeners.console).map(|(s3_address, listener)| {
+            let settings = web_console::Settings {
+                region: config.s3.region.clone(),
+                s3_url: config.console.s3_url.clone(),
+                s3_scheme: scheme(&certificates.s3),
+                s3_port: s3_address.port(),
+                is_secure: certificates.console.is_some(),
+            };
+
+            let router = console::router(settings, gateway.clone(), api.clone());
+            let closed = draining.clone().cancelled_owned();
+            tokio::spawn(serve_operators(listener, certificates.console.clone(), router, closed))
+        });
+
+        let tls = certificates.internal.clone();
+        let roles =
+            Roles::start(&config, &cluster, tls, gateway.clone(), &readiness, &stopping).await?;
+        mount_check::note(&config)?;
+
+        let node = Self {
+            config,
+            cluster,
+            root,
+            root_origin,
+            endpoints,
+            certificates,
+            readiness,
+            throttle: Arc::default(),
+            roles,
+            gateway,
+            s3_listener: listeners.s3,
+            s3_task: None,
+            console_task,
+            admin_task,
+            draining,
+            stop_guard,
+        };
+        if node.config.has_role(Role::Admin) {
+            api.set(node.admin_api()?);
+        }
+        Ok(node)
+    }
+
+    /// Waits until the roles take part in the cluster, then begins to serve S3.
+    ///
+    /// Other nodes may take any time to start. The caller may drop the future and shut down.
+    pub async fn ready(&mut self) -> anyhow::Result<()> {
+        let Self { config, cluster, root, roles, readiness, draining, .. } = self;
+        roles.wait_ready(readiness).await;
+
+        if self.s3_listener.is_some() {
+            let throttle = self.throttle.clone();
+            let gateway =
+                s3::open_gateway(config, cluster, root, roles, readiness, throttle).await?;
+            self.gateway.set(&gateway);
+            let watching = self.gateway.clone().watch_space(roles.scm.clone());
+            tokio::spawn(draining.clone().run_until_cancelled_owned(watching));
+
+            let tls = self.certificates.s3.clone();
+            let serve = |listener| tokio::spawn(gateway.serve(listener, tls, draining.clone()));
+            self.s3_task = self.s3_listener.take().map(serve);
+        }
+
+        write_if_room(&Endpoints::file(&config.data_dir), &self.endpoints)?;
+        readiness.set_ready();
+        Ok(())
+    }
+
+    /// Returns the URLs at which the node listens.
+    pub fn endpoints(&self) -> &Endpoints {
+        &self.endpoints
+    }
+
+    /// Returns the root user's credentials, and where they came from.
+    pub fn root_credentials(&self) -> (&Credentials, Origin) {
+        (&self.root, self.root_origin)
+    }
+
+    /// Returns a handle with which any task can reload the node's certificates.
+    pub fn certificates(&self) -> Certificates {
+        self.certificates.clone()
+    }
+
+    /// Finishes open requests, flushes and stops the roles, and closes the ports.
+    pub async fn shutdown(self) -> anyhow::Result<()> {
+        self.readiness.wait_for("nothing: the server is stopping");
+        self.draining.cancel();
+        if let Some(task) = self.s3_task {
+            task.await.context("gateway task")?.context("serve S3")?;
+        }
+        if let Some(task) = self.console_task {
+            task.await.context("console task")?.context("serve the console")?;
+        }
+
+        self.roles.stop().await;
+
+        drop(self.stop_guard);
+        self.admin_task.await.context("operators' task")?.context("serve the operators' port")
+    }
+
+    fn admin_api(&self) -> anyhow::Result<Router> {
+        let Self { config, cluster, root, roles, throttle, gateway, .. } = self;
+        let root = admin::Root {
+            access_key: root.access_key.clone(),
+            secret_key: root.secret_key.clone(),
+            region: config.s3.region.clone(),
+            throttle: throttle.clone(),
+        };
+        let key = ClusterKey::new(cluster.id, cluster.key()?);
+        let owner = s3::root_user(cluster).id;
+
+        let operators = admin::Operators::new(
+            roles.om.clone(),
+            roles.scm.clone(),
+            key,
+            Some(root),
+            owner,
+            config.admin.disk_full_percent,
+        );
+        operators.set_backups(Arc::new(roles.backups()));
+        operators.set_gateways(roles.gateways(gateway.clone()));
+        Ok(admin::api_router(operators))
+    }
+}

@@ -1,0 +1,191 @@
+//! Opens the gateway, after it has made the users and buckets of the configuration known to OM.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use admin::Readiness;
+use anyhow::{Context, bail};
+use client::http::Throttle;
+use client::service::CallError;
+use client::session::Session;
+use gateway::{AccessLog, Gateway, GatewayConfig, KeyService};
+use platform::open_files;
+use wire::names::BucketName;
+use wire::om::{
+    Authority, CreateBucket, KeyOrigin, PutUser, Rejection, RetainAccessKeys, Secret, UserId,
+    UserInfo,
+};
+use wire::status::Status;
+
+use crate::config::Config;
+use crate::identity::{Cluster, Credentials};
+use crate::roles::Roles;
+use crate::vault::Vault;
+
+/// Time between two attempts to reach an OM that has no leader yet.
+const OM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Waits until OM has a leader, then opens the gateway.
+pub(crate) async fn open_gateway(
+    config: &Config,
+    cluster: &Cluster,
+    root: &Credentials,
+    roles: &Roles,
+    readiness: &Readiness,
+    throttle: Arc<Throttle>,
+) -> anyhow::Result<Arc<Gateway>> {
+    readiness.wait_for("a leader of the ozone manager");
+    let session = open_session(roles).await?;
+
+    readiness.wait_for("the users of the configuration");
+    match put_users(config, cluster, root, &session).await {
+        Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
+            tracing::warn!(
+                "the disk is full: changes of users and access keys take effect at the next \
+                 start with room"
+            );
+        }
+        outcome => outcome.context("make the users of the configuration known")?,
+    }
+    create_buckets(config, cluster, &session).await?;
+    session.close().await;
+    // If kept, it would be renewed, although OM has just ended it.
+    drop(session);
+
+    readiness.wait_for("the gateway");
+    let settings = GatewayConfig { throttle, ..gateway_config(config, roles)? };
+    let gateway = Gateway::new(settings, roles.om.clone(), roles.datanodes.clone());
+    gateway.await.context("start the gateway")
+}
+
+/// Opens a session with OM. Retries until enough nodes for a majority are up.
+async fn open_session(roles: &Roles) -> anyhow::Result<Arc<Session>> {
+    loop {
+        match Session::open(roles.om.clone()).await {
+            Ok(session) => return Ok(session),
+            Err(CallError::Failed(failure))
+                if matches!(
+                    failure.status,
+                    Status::Retry | Status::NotLeader | Status::Unknown
+                ) =>
+            {
+                tracing::warn!(%failure, "waiting for the ozone manager");
+                tokio::time::sleep(OM_RETRY_INTERVAL).await;
+            }
+            Err(error) => return Err(error).context("reach the ozone manager"),
+        }
+    }
+}
+
+/// Returns the root user, as `<Owner>` shows it.
+pub(crate) fn root_user(cluster: &Cluster) -> UserInfo {
+    // As long as AWS's canonical ids. It stays the same over restarts and differs between clusters.
+    let id = format!("{0}{0}", cluster.id.0.simple());
+    UserInfo { id: UserId(id), display_name: "root".to_owned(), email: None }
+}
+
+/// Registers the users of the configuration with OM, and drops access keys that it no longer names.
+async fn put_users(
+    config: &Config,
+    cluster: &Cluster,
+    root: &Credentials,
+    session: &Session,
+) -> Result<(), CallError> {
+    let root = PutUser {
+        user: root_user(cluster),
+        access_key: root.access_key.clone(),
+        secret: Secret(root.secret_key.clone()),
+        origin: KeyOrigin::Configuration,
+    };
+    let others = config.users.iter().map(|user| PutUser {
+        user: UserInfo {
+            id: UserId(user.id.clone()),
+            display_name: user.display_name.clone(),
+            email: user.email.clone(),
+        },
+        access_key: user.access_key.clone(),
+        secret: Secret(user.secret_key.clone()),
+        origin: KeyOrigin::Configuration,
+    });
+    let users: Vec<PutUser> = std::iter::once(root).chain(others).collect();
+    let access_keys = users.iter().map(|user| user.access_key.clone()).collect();
+    for user in users {
+        session.call(user).await?;
+    }
+    session.call(RetainAccessKeys { access_keys }).await
+}
+
+async fn create_buckets(
+    config: &Config,
+    cluster: &Cluster,
+    session: &Session,
+) -> anyhow::Result<()> {
+    let owner = root_user(cluster);
+    for name in &config.buckets {
+        let name = BucketName::new(name)?;
+        let make = |context| CreateBucket {
+            context,
+            name: name.clone(),
+            owner: owner.clone(),
+            location: String::new(),
+            authority: Authority::default(),
+            options: Default::default(),
+        };
+        match session.command(make).await {
+            Ok(_) => tracing::info!(bucket = %name, "created"),
+            Err(CallError::Rejected(Rejection::BucketExists { owner: of })) if of == owner.id => {}
+            Err(CallError::Rejected(Rejection::BucketExists { .. })) => {
+                bail!("bucket {name} of the configuration belongs to another user");
+            }
+            Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
+                tracing::warn!(bucket = %name, "the disk is full: if this bucket does not exist yet, it is not made now");
+            }
+            Err(error) => return Err(error).with_context(|| format!("create bucket {name}")),
+        }
+    }
+    Ok(())
+}
+
+fn gateway_config(config: &Config, roles: &Roles) -> anyhow::Result<GatewayConfig> {
+    let s3 = &config.s3;
+    // The other half of the open files is for disks, logs and other nodes.
+    let connections_max = open_files::share(s3.connections_max, 2);
+    if connections_max < s3.connections_max {
+        tracing::warn!(
+            "{connections_max} connections are served at once, not {} (s3.connections_max): the \
+             process may open only {} files. Raise its hard limit (ulimit -Hn, or LimitNOFILE of \
+             systemd) to twice the number of connections",
+            s3.connections_max,
+            open_files::limit()
+        );
+    }
+    let access_log = match &s3.access_log {
+        Some(directory) => Some(
+            AccessLog::open(directory, s3.access_log_days, s3.access_log_size.0)
+                .with_context(|| format!("s3.access_log: {}", directory.display()))?,
+        ),
+        None => None,
+    };
+    let vault = Vault::of(&config.vault)?;
+    Ok(GatewayConfig {
+        key_service: vault.map(|vault| Arc::new(vault) as Arc<dyn KeyService>),
+        address: roles.address.clone(),
+        region: s3.region.clone(),
+        strict_region: s3.strict_region,
+        sigv2_presign: s3.sigv2_presign,
+        sigv2_header: s3.sigv2_header,
+        new_buckets_open: s3.new_buckets_open,
+        single_replica_classes: config.single_replica_classes()?,
+        customer_keys_without_tls: s3.customer_keys_without_tls,
+        domains: s3.domains.clone(),
+        website_domains: s3.website_domains.clone(),
+        connections_max,
+        trusted_proxies: config.trusted_proxies()?,
+        body_memory_bytes: s3.body_memory.0 as usize,
+        shutdown_deadline: s3.shutdown_deadline.0,
+        access_log,
+        bucket_log_interval: s3.bucket_log_interval.0,
+        witness: s3.witness,
+        ..GatewayConfig::default()
+    })
+}

@@ -25,10 +25,10 @@ impl TrustedProxies {
         self.0.iter().any(|network| network.contains(&address.to_canonical()))
     }
 
-    /// Returns the client's address as the proxies report it. Each proxy adds the address that it was
-    /// called from, so the last one that is no trusted proxy is the client's. What stands before it,
-    /// the client may have sent itself. None if the proxies report nothing: then no policy can permit
-    /// the request by its address.
+    /// Returns the client's address as the proxies report it. Each proxy adds the address that it
+    /// was called from, so the last one that is no trusted proxy is the client's. What stands
+    /// before it, the client may have sent itself. None if the proxies report nothing: then no
+    /// policy can permit the request by its address.
     pub fn client_address(&self, headers: &HeaderMap) -> Option<IpAddr> {
         let values = headers.get_all("x-forwarded-for").iter().collect::<Vec<_>>();
         let texts =

@@ -1,5 +1,7 @@
 //! Tests of error responses.
 
+use futures_util::FutureExt;
+use wire::gateway::ListRequests;
 use wire::status::Status;
 
 use crate::tests::harness::{Call, gateway, put, verdict, with_bucket};
@@ -74,4 +76,17 @@ async fn state_that_passes_is_never_an_internal_error() {
     let answer = put("/bucket/key", b"bytes").send(&gateway).await;
     assert_eq!(answer.verdict(), "503 SlowDown");
     assert_eq!(put("/bucket/empty", b"").send(&gateway).await.verdict(), "200");
+}
+
+#[tokio::test]
+async fn a_cancelled_write_is_logged_once() {
+    let (gateway, _om) = with_bucket().await;
+    assert_eq!(put("/bucket/key", b"").send(&gateway).await.verdict(), "200");
+
+    // The signing key is cached by now, so the first poll gets as far as the operation.
+    assert!(put("/bucket/key", b"").send(&gateway).now_or_never().is_none());
+
+    let filter = ListRequests { text: "PutObject".to_owned(), max: 10, ..ListRequests::default() };
+    let logged = gateway.memory.list(&filter);
+    assert_eq!(logged.iter().map(|request| request.status).collect::<Vec<_>>(), [499, 200]);
 }

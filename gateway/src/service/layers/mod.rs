@@ -1,7 +1,7 @@
 //! The tower layers that all requests pass. `service::new` shows their order.
 //!
 //! A layer that has to wait for something is an `async fn` for `axum::middleware::from_fn`. The
-//! others are functions from a service to a service, which need no allocation per request.
+//! others are functions from a service to a service, whose futures need no allocation.
 
 pub(super) mod cors;
 pub(super) mod errors;

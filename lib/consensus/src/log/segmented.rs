@@ -268,6 +268,11 @@ impl SegmentedLog {
             {
                 Err(self.damaged(format!("{name} has {size} of {} bytes", header.segment_bytes)))
             }
+            Ok(header)
+                if header.segment_bytes < SEGMENT_HEADER_SIZE || header.first_number == 0 =>
+            {
+                Err(self.damaged(format!("the header of {name} has impossible values")))
+            }
             Ok(header) => Ok(header),
             Err(SegmentHeaderError::Damaged) => {
                 Err(self.damaged(format!("the header of {name} is unreadable")))
@@ -299,7 +304,7 @@ impl SegmentedLog {
         let mut position = SEGMENT_HEADER_SIZE as usize;
         let mut seal = None;
         while seal.is_none() {
-            match decode(&bytes[position..], stamp) {
+            match bytes.get(position..).and_then(|rest| decode(rest, stamp)) {
                 Some(found) if self.continues(&found) => {
                     self.next_number = found.number + 1;
                     seal = self.replay_record(&found, position)?;
@@ -358,7 +363,7 @@ impl SegmentedLog {
                 self.hard_state = HardState { term, vote, commit, ..HardState::default() };
             }
             Record::Truncate { from, previous_term } => {
-                if from > self.last_index + 1 {
+                if from == 0 || from > self.last_index + 1 {
                     return Err(
                         self.damaged(format!("record {} cuts from entry {from}", found.number))
                     );

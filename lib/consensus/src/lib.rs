@@ -81,6 +81,6 @@ pub use marker::Marker;
 pub use peer::{PeerEndpoint, PeerTransport, SnapshotStream};
 pub use replica::{IDENTITY, cluster_of};
 pub use replica_config::Place;
-pub use salvage::{Lost, Stopped};
+pub use salvage::{Lost, Stopped, read_log};
 pub use store::{MemoryStore, ReadView, Row, Rows, Table, Visit, WriteBatch};
 pub use terms::{Follower, Terms};

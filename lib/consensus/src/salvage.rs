@@ -15,7 +15,7 @@
 use crate::config::GroupConfig;
 use crate::error::{LogError, OpenError, StoreError};
 use crate::group::open::{log_config, open_reserve, state_config};
-use crate::log::{LogConfig, LogSurvey, SegmentedLog};
+use crate::log::{Log, LogConfig, LogSurvey, SegmentedLog};
 use crate::machine::StateMachine;
 use crate::members::Membership;
 use crate::quarantine;
@@ -24,6 +24,16 @@ use crate::state::{AppliedProgress, StateFile};
 use crate::store::ReadView;
 
 use raft::eraftpb::EntryType;
+
+/// Returns the entries of a log, opened as by a sole voter that has applied nothing. For fuzzing.
+#[doc(hidden)]
+pub fn read_log(config: &GroupConfig) -> Result<Vec<raft::eraftpb::Entry>, OpenError> {
+    let mut progress = AppliedProgress::default();
+    progress.conf_state.voters.push(config.raft_id);
+
+    let log = open_log(&log_config(config, &progress), config.raft_id, &progress)?;
+    Ok(log.entries(log.first_index(), log.last_index() + 1, u64::MAX)?)
+}
 
 /// Opens the log. If it is damaged and nothing is lost, a new one takes its place.
 pub(crate) fn open_log(

@@ -47,3 +47,18 @@ pub use salvage::StoppedScm;
 pub use schema::OperationalState;
 pub use server::{Scm, restore};
 pub use status::{DatanodeStatus, ScmStatus};
+
+/// Returns whether the bytes decode as a command or as any kind of row. For fuzzing.
+#[doc(hidden)]
+pub fn is_row_or_command(bytes: &[u8]) -> bool {
+    use wire::message_pack::decode;
+
+    command::Command::decode(bytes).is_ok()
+        || decode::<schema::ContainerRow>(bytes).is_ok()
+        || decode::<schema::DatanodeRow>(bytes).is_ok()
+        || decode::<schema::PipelineRow>(bytes).is_ok()
+        || decode::<schema::LeaseRow>(bytes).is_ok()
+        || decode::<schema::DeletionRow>(bytes).is_ok()
+        || decode::<schema::DeletionBatchRow>(bytes).is_ok()
+        || decode::<schema::TokenKeyRow>(bytes).is_ok()
+}

@@ -1,0 +1,108 @@
+//! Backups and the snapshot streams in them (docs/formats/state.md), restored to a disk in memory.
+//!
+//! The sections of an input are damage, the manifest, the snapshot's head, and then a key and a
+//! value for each row. Framing, checksums and the state hash are filled in.
+//!
+//! Property: the result does not depend on where the stream is split.
+
+use std::io::Read;
+
+use anyhow::Result;
+use consensus::{Entry, GroupConfig, StateMachine, StoreError, Table, WriteBatch};
+use crc_fast::crc32_iscsi;
+use uuid::Uuid;
+use wire::message_pack::encode;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::input::{SEPARATOR, damage, disk, piece_size, replace, sections, split};
+
+const GROUP: &str = "fuzz";
+const TABLE: &str = "rows";
+/// Stands for the two halves of the state hash in the head.
+const HASH_PLACEHOLDER: (u64, u64) = (u64::MAX, u64::MAX);
+
+/// A service with one table and no commands.
+struct OneTable;
+
+impl StateMachine for OneTable {
+    type Reply = ();
+    const TABLES: &'static [Table] = &[Table::new(0, TABLE)];
+
+    fn apply(&mut self, _: &mut WriteBatch<'_>, _: Entry<'_>) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
+
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    let (index, term, voters, none) = (9, 2, [1], [0; 0]);
+    let head = encode(&(
+        Uuid::nil(),
+        [TABLE],
+        index,
+        term,
+        HASH_PLACEHOLDER,
+        voters,
+        none,
+        none,
+        none,
+        false,
+        none,
+        4096,
+        [7],
+    ));
+    let manifest = encode(&(GROUP, 1000));
+    vec![[&[120, 0, 0], &manifest[..], &head, b"a", b"value", b"b", b""].join(SEPARATOR)]
+}
+
+pub(crate) fn run(input: &[u8]) -> Result<()> {
+    let [edits, manifest, head] = split(input);
+    let rows: Vec<_> = sections(input).skip(3).collect();
+    let (stream, hash) = row_stream(rows.as_chunks().0);
+    let head =
+        replace(head, &encode(&HASH_PLACEHOLDER), &encode(&((hash >> 64) as u64, hash as u64)));
+    let head = frame(b"FZSNAPSH", &head);
+    let mut backup = [&frame(b"FZBACKUP", manifest)[..], &length(&head), &head, &stream].concat();
+    damage(&mut backup, edits);
+
+    let restore = |file: &mut dyn Read| {
+        let config = GroupConfig {
+            log_segment_bytes: 16 << 10,
+            reserve_bytes: 64 << 10,
+            ..GroupConfig::new(GROUP, disk(), Uuid::nil())
+        };
+        consensus::restore::<OneTable>(&config, file)
+    };
+    let (front, back) = backup.split_at(backup.len().saturating_sub(piece_size(input)));
+    let whole = restore(&mut backup.as_slice());
+    assert_eq!(whole.as_ref().ok(), restore(&mut front.chain(back)).as_ref().ok());
+    whole?;
+    Ok(())
+}
+
+/// Returns the records of the rows and of the end, and the state hash.
+fn row_stream(rows: &[[&[u8]; 2]]) -> (Vec<u8>, u128) {
+    let (mut stream, mut hash) = (Vec::new(), 0_u128);
+    for &[key, value] in rows {
+        let checked = [TABLE.as_bytes(), &[0], &length(key), key, value].concat();
+        let stored = [&crc32_iscsi(&checked).to_le_bytes(), value].concat();
+        stream.extend([&[1, 0, 0][..], &length(key), &length(&stored), key, &stored].concat());
+        hash = hash.wrapping_add(xxh3_128(&checked));
+    }
+
+    stream.extend(with_crc(&[&[2], &(rows.len() as u64).to_le_bytes(), &hash.to_le_bytes()]));
+    (stream, hash)
+}
+
+fn frame(magic: &[u8], body: &[u8]) -> Vec<u8> {
+    with_crc(&[magic, &1_u32.to_le_bytes(), &length(body), body])
+}
+
+fn with_crc(parts: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = parts.concat();
+    bytes.extend(crc32_iscsi(&bytes).to_le_bytes());
+    bytes
+}
+
+fn length(bytes: &[u8]) -> [u8; 4] {
+    (bytes.len() as u32).to_le_bytes()
+}

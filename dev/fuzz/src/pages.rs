@@ -1,0 +1,98 @@
+//! The header and the pages of a redb file, as `platform::pages` checks them.
+//!
+//! The sections of an input are damage, the header, and three pages. Every pointer is set to the
+//! next page and its checksum. So page numbers are not fuzzed: the reader trusts those under a
+//! right checksum, and allocates memory by them.
+
+use anyhow::{Context, Result, ensure};
+use platform::pages::PageChecks;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::input::{SEPARATOR, damage, disk, file, put, resized, split, u32_at};
+
+const PAGE_BYTES: usize = 4096;
+/// Maximum used part of a page in bytes. It limits the number of paths through the three pages.
+const USED_BYTES_MAX: usize = 400;
+const LEAF: u8 = 1;
+const BRANCH: u8 = 2;
+/// Offsets of the two commit slots in the header, and of the checksum in a slot.
+const SLOTS_AT: [usize; 2] = [64, 192];
+const SLOT_SUM_AT: usize = 112;
+
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    // A closed file with the usual geometry, whose first slot has a catalog of tables.
+    let mut header = resized(b"redb\x1a\x0a\xa9\x0d\x0a\x04", 320);
+    put(&mut header, 12, &[4096, 0, 1 << 20].map(u32::to_le_bytes).concat());
+    header[SLOTS_AT[0] + 1] = 1;
+
+    let leaf = |value: &[u8]| {
+        let ends = [13, 13 + value.len() as u32].map(u32::to_le_bytes).concat();
+        [&[LEAF, 0, 1, 0], &ends[..], b"k", value].concat()
+    };
+    // A table that has a root, and keys and values of any length.
+    let mut table = [0; 52];
+    table[9] = 1;
+    // Two children, and one key that ends at byte 61.
+    let branch = [&resized(&[BRANCH, 0, 1, 0], 56)[..], &61_u32.to_le_bytes(), b"k"].concat();
+
+    vec![[vec![13, 0x30, 0], header, leaf(&table), branch, leaf(b"value")].join(SEPARATOR)]
+}
+
+pub(crate) fn run(input: &[u8]) -> Result<()> {
+    let [edits, header, pages @ ..] = split::<5>(input);
+    let mut bytes = resized(&resized(header, PAGE_BYTES), (1 + pages.len()) * PAGE_BYTES);
+
+    // From the bottom up, because each page holds the checksum of the one below.
+    let mut sum = 0;
+    for (number, page) in pages.iter().enumerate().rev() {
+        ensure!(page.len() <= USED_BYTES_MAX, "a page is too long");
+        let mut page = page.to_vec();
+        let is_catalog = pages[..number].iter().all(|above| above.first() == Some(&BRANCH));
+        link(&mut page, is_catalog, number as u64 + 1, sum).context("a pointer has no room")?;
+        sum = xxh3_128(&page);
+        put(&mut bytes, (1 + number) * PAGE_BYTES, &page);
+    }
+    for at in SLOTS_AT {
+        let slot = &mut bytes[at..];
+        for root_at in [8, 40] {
+            put(slot, root_at, &pointer(0, sum));
+        }
+        let slot_sum = xxh3_128(&slot[..SLOT_SUM_AT]);
+        put(slot, SLOT_SUM_AT, &slot_sum.to_le_bytes());
+    }
+    damage(&mut bytes, edits);
+
+    let file = file(&*disk(), "state", &bytes);
+    let checks = PageChecks::with_checked_rows(vec!["table"], |_, _, value| value == b"value");
+    checks.read_all(&*file)?;
+    for (number, page) in bytes.chunks_mut(PAGE_BYTES).enumerate() {
+        checks.read(&*file, (number * PAGE_BYTES) as u64, page)?;
+    }
+    Ok(())
+}
+
+/// Sets the children of a branch, or the tables of a catalog's leaf, to one page.
+fn link(page: &mut [u8], is_catalog: bool, child: u64, sum: u128) -> Option<()> {
+    let count = (u32_at(page, 0)? >> 16) as usize;
+    if page[0] == BRANCH {
+        let children = count + 1;
+        let links =
+            [sum.to_le_bytes().repeat(children), child.to_le_bytes().repeat(children)].concat();
+        page.get_mut(8..8 + links.len())?.copy_from_slice(&links);
+    } else if is_catalog {
+        // A value begins where the last key or the value before it ends. Pointers must overwrite
+        // neither these offsets nor one another.
+        let mut free_from = 4 + 8 * count;
+        for n in 0..count {
+            let at = u32_at(page, 4 * (count + n))? as usize + 10;
+            let place = page.get_mut(at..at + 24).filter(|_| at >= free_from)?;
+            place.copy_from_slice(&pointer(child, sum));
+            free_from = at + 24;
+        }
+    }
+    Some(())
+}
+
+fn pointer(page: u64, sum: u128) -> Vec<u8> {
+    [&page.to_le_bytes()[..], &sum.to_le_bytes()].concat()
+}

@@ -1,0 +1,88 @@
+//! Bucket policies: parsing, evaluation, and the explanation of a verdict.
+//!
+//! An input has two sections: a policy, and a text that is the key and other values of a request.
+//!
+//! Property: a request that is decided without its object is decided the same way with it.
+
+use std::mem::discriminant;
+use std::net::Ipv4Addr;
+
+use anyhow::Result;
+use auth::{
+    Action, Conditions, Identity, Listing, Object, Policy, Question, Reason, Requester, Rules,
+    Verdict, Writing, authorize, explain,
+};
+use wire::om::KeySettings;
+
+use crate::input::{SEPARATOR, split};
+use crate::signature::NOW_MS;
+
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    let conditions = [
+        r#""StringLike":{"aws:Referer":["h*/?ser/*","${aws:userid}"]}"#,
+        r#""StringNotEqualsIfExists":{"s3:ExistingObjectTag/team":"red"}"#,
+        r#""ForAnyValue:StringEquals":{"s3:RequestObjectTagKeys":["team"]}"#,
+        r#""NotIpAddress":{"aws:SourceIp":["192.0.2.0/24","2001:db8::/32"]}"#,
+        r#""DateLessThan":{"aws:CurrentTime":"2030-01-01T00:00:00Z"}"#,
+        r#""NumericGreaterThan":{"s3:max-keys":"10"}"#,
+        r#""Bool":{"aws:SecureTransport":"true"},"Null":{"s3:x-amz-acl":"false"}"#,
+    ];
+    let policy = r#"{"Version":"2012-10-17","Statement":[
+        {"Sid":"a","Effect":"Allow","Principal":{"AWS":["*"]},"NotAction":["s3:Delete*"],
+         "Resource":"arn:aws:s3:::bucket/home/${aws:userid}/*"},
+        {"Effect":"Deny","Principal":"*","Action":"s3:*","Condition":{CONDITION},
+         "Resource":["arn:aws:s3:::bucket","arn:aws:s3:::bucket/*"]}]}"#;
+    let policies = conditions.map(|condition| policy.replace("CONDITION", condition));
+    policies.map(|policy| [policy.as_bytes(), b"home/user/a"].join(SEPARATOR)).into()
+}
+
+pub(crate) fn run(input: &[u8]) -> Result<()> {
+    let [document, value] = split(input);
+    let policy = Policy::parse(document, "bucket")?;
+    let rules = Rules { owner: Some("owner"), policy: Some(&policy), ..Rules::default() };
+
+    let text = &*String::from_utf8_lossy(value);
+    let settings =
+        KeySettings { tags: vec![("team".into(), text.into())], ..KeySettings::default() };
+    let object = Object { owner: "owner", acl: None, tags: &settings.tags };
+    let user = Identity {
+        access_key: "key".into(),
+        user_id: "user".into(),
+        display_name: text.into(),
+        email: None,
+    };
+    let base = Question {
+        requester: Requester::Anonymous,
+        action: Action::GetObject,
+        bucket: Some("bucket"),
+        key: Some(text),
+        version_id: None,
+        object: None,
+        settings: Some(&settings),
+        listing: Listing { prefix: Some(text), delimiter: Some("/"), max_keys: Some(100) },
+        writing: Writing { canned_acl: Some("private"), ..Writing::default() },
+        conditions: Conditions {
+            address: Some(Ipv4Addr::new(192, 0, 2, 1).into()),
+            time_ms: NOW_MS,
+            referer: Some(value),
+            user_agent: Some(value),
+            ..Conditions::default()
+        },
+    };
+
+    let other_action = Action::ALL[input.len() % Action::ALL.len()];
+    for action in [Action::GetObject, Action::PutObject, Action::ListBucket, other_action] {
+        for requester in [Requester::Anonymous, Requester::User(&user)] {
+            let question = Question { requester, action, ..base };
+            let early = authorize(&question, &rules);
+            explain(&question, &rules, early);
+
+            let late = authorize(&Question { object: Some(object), ..question }, &rules);
+            let is_too_costly = [early, late].contains(&Verdict::Denied(Reason::TooCostly));
+            if early != Verdict::NeedsObject && !is_too_costly {
+                assert_eq!(discriminant(&early), discriminant(&late), "{question:?}");
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,6 +1,7 @@
 //! Block entries, pipelines, and the tokens with which clients read and write blocks.
 
 use hmac::{Hmac, KeyInit, Mac};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
@@ -27,7 +28,9 @@ pub struct BlockEntry {
 }
 
 /// How many replicas a key's data has (Ozone's replication type).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 pub enum Replication {
     /// One replica.
     One,
@@ -36,7 +39,7 @@ pub enum Replication {
 }
 
 /// A datanode and how to reach it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DatanodeAddress {
     /// Which datanode.
     pub id: DatanodeId,

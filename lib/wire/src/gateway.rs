@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::call::service_calls;
@@ -25,14 +26,14 @@ service_calls! {
 }
 
 /// Asks why a request was refused. The answer is None if this gateway did not refuse it lately.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainRefusal {
     /// The request's id, as the client got it.
     pub request_id: String,
 }
 
 /// Asks whether a user may do something now.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CheckAccess {
     /// The user's display name or canonical id. None stands for a request without a signature.
@@ -56,7 +57,7 @@ pub struct CheckAccess {
 }
 
 /// The answer to [`CheckAccess`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AccessDecision {
     /// Whether the user may do it.
     pub is_allowed: bool,
@@ -65,7 +66,7 @@ pub struct AccessDecision {
 }
 
 /// A request that a gateway refused with status 403.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RefusedRequest {
     /// Its id, as the client got it.
     pub request_id: String,
@@ -84,7 +85,7 @@ pub struct RefusedRequest {
 }
 
 /// How far back a question about a gateway's activity goes. A longer time has longer periods.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Span {
     /// The last hour, in periods of 10 seconds.
@@ -179,7 +180,7 @@ pub struct ListRequests {
 
 /// A request that a gateway answered. It has no query and no header, because these can hold
 /// signatures.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AnsweredRequest {
     /// Its id, as the client got it.
     pub request_id: String,

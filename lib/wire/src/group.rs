@@ -2,6 +2,7 @@
 //!
 //! Not here: the messages between peers (consensus).
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -9,7 +10,7 @@ use crate::host::HostPort;
 
 /// A replica of a group. If a node loses its data, it must join again with a new
 /// raft id and a new incarnation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Member {
     /// Its raft id. It is never 0, and never used again in the group.
     pub raft_id: u64,
@@ -23,7 +24,7 @@ pub struct Member {
 }
 
 /// Whether a member can vote.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MemberRole {
     /// It votes and counts for the quorum.
@@ -33,7 +34,7 @@ pub enum MemberRole {
 }
 
 /// A member and its state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberInfo {
     /// The member.
     pub member: Member,
@@ -49,7 +50,7 @@ pub struct MemberInfo {
 }
 
 /// The state of a group, according to one of its replicas.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupInfo {
     /// `om` or `scm`.
     pub group: String,

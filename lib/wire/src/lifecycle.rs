@@ -10,6 +10,7 @@
 //!
 //! Not here: the rules as XML (the gateway), acting by them (OM).
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::clock::UnixMs;
@@ -21,7 +22,7 @@ use crate::storage_class::StorageClass;
 const MOVED_BYTES_MIN: u64 = 128 << 10;
 
 /// The rules of a bucket. This is also the form in which they are stored.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Lifecycle {
     /// The rules in the order of their owner.
     pub rules: Vec<Rule>,
@@ -32,7 +33,7 @@ pub struct Lifecycle {
 }
 
 /// A rule: which keys it is about, and what happens to them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rule {
     /// Its id, unique in the bucket.
     pub id: String,
@@ -53,7 +54,7 @@ pub struct Rule {
 }
 
 /// How the owner wrote a filter, so that they get it back in the same form.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum FilterForm {
     /// `Filter` with at most one condition.
     #[default]
@@ -65,7 +66,7 @@ pub enum FilterForm {
 }
 
 /// Which keys a rule is about. All conditions must hold.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Filter {
     /// How it was written.
     pub form: FilterForm,
@@ -80,7 +81,7 @@ pub struct Filter {
 }
 
 /// What happens to the current version of a key. In a versioned bucket, it gets a delete marker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Expiration {
     /// It expires this many days after it was written. So do delete markers without other versions.
     Days(u32),
@@ -91,7 +92,7 @@ pub enum Expiration {
 }
 
 /// When a version that is not current is deleted for good.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NoncurrentExpiration {
     /// So many days after it ceased to be the current one.
     pub days: u32,
@@ -100,7 +101,7 @@ pub struct NoncurrentExpiration {
 }
 
 /// When versions get another storage class.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Transition {
     /// The new class.
     pub class: StorageClass,
@@ -109,7 +110,7 @@ pub struct Transition {
 }
 
 /// When a [`Transition`] happens.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum When {
     /// A current version: so many days after it was written.
     Days(u32),

@@ -11,6 +11,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::KEY_NAME_BYTES_MAX;
@@ -36,7 +37,9 @@ pub enum NameError {
 pub const S3_VOLUME: &str = "s3v";
 
 /// The name of a bucket or volume.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(try_from = "String", into = "String")]
 pub struct BucketName(Arc<str>);
 
@@ -113,7 +116,9 @@ impl fmt::Display for BucketName {
 pub type VolumeName = BucketName;
 
 /// The name of a key: 1 to 1,024 bytes of UTF-8.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(try_from = "String", into = "String")]
 pub struct KeyName(Arc<str>);
 

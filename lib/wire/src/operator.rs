@@ -5,6 +5,7 @@
 //!
 //! Not here: calls between services (see `om`, `scm`), calls to gateways (see `gateway`).
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::block::{BlockEntry, DatanodeAddress, Replication};
@@ -35,7 +36,7 @@ pub struct TransferLeadership {
 // SCM.
 
 /// How long ago SCM's leader heard from a datanode.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LivenessInfo {
     /// Recently. New blocks can be written to it.
@@ -51,7 +52,7 @@ pub enum LivenessInfo {
 }
 
 /// The operational state of a datanode, in Ozone's terms. Operators choose it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OperationalInfo {
     /// New blocks can be written to it.
@@ -67,11 +68,11 @@ pub enum OperationalInfo {
 }
 
 /// Lists all datanodes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ListDatanodes {}
 
 /// A datanode.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DatanodeInfo {
     /// Its id and address.
     pub datanode: DatanodeAddress,
@@ -127,7 +128,9 @@ pub struct SetDatanode {
 }
 
 /// The health of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum ContainerHealth {
     /// Nothing is wrong.
@@ -145,7 +148,7 @@ pub enum ContainerHealth {
 }
 
 /// A replica of a container, as logged by SCM and last reported by its datanode.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaInfo {
     /// The datanode that has it.
     pub datanode: DatanodeId,
@@ -175,7 +178,7 @@ pub struct ReplicaInfo {
 }
 
 /// A container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ContainerDetails {
     /// Its id.
     pub container: ContainerId,
@@ -233,7 +236,7 @@ pub struct RaiseReplication {
 }
 
 /// The answer to [`RaiseReplication`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Raised {
     /// The number of containers that were changed.
     pub containers: u64,
@@ -242,11 +245,11 @@ pub struct Raised {
 }
 
 /// Lists all pipelines with open containers.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ListPipelines {}
 
 /// A pipeline.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PipelineInfo {
     /// Its id.
     pub id: PipelineId,
@@ -259,11 +262,11 @@ pub struct PipelineInfo {
 }
 
 /// Asks for the state of replication repairs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GetRepair {}
 
 /// A copy in progress.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CopyInfo {
     /// The container.
     pub container: ContainerId,
@@ -279,7 +282,7 @@ pub struct CopyInfo {
 }
 
 /// The answer to [`GetRepair`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RepairInfo {
     /// The number of containers without a reachable VALID replica.
     pub missing: u64,
@@ -305,11 +308,11 @@ pub struct RepairInfo {
 }
 
 /// Asks for a summary of SCM's state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GetScmOverview {}
 
 /// The answer to [`GetScmOverview`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ScmOverview {
     /// The number of open containers.
     pub open: u64,
@@ -334,11 +337,11 @@ pub struct ScmOverview {
 // OM.
 
 /// Asks for a summary of OM's state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GetOmOverview {}
 
 /// The answer to [`GetOmOverview`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OmOverview {
     /// The number of volumes.
     pub volumes: u64,
@@ -386,7 +389,7 @@ pub struct OmOverview {
 }
 
 /// The clock of OM's leader, and the times that disagree with it. [`ConfirmTime`] clears them.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClockReport {
     /// What the clock says.
     pub now_ms: UnixMs,
@@ -402,18 +405,18 @@ pub struct ClockReport {
 
 /// Confirms that the clock of OM's leader is right. New objects are then dated by it, and object
 /// locks end by it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ConfirmTime {}
 
 /// The answer to [`ConfirmTime`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TimeConfirmed {
     /// What the clock said.
     pub now_ms: UnixMs,
 }
 
 /// Sets the default replication type of new keys.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SetDefaultReplication {
     /// A bucket of volume `s3v`. None sets the default of the cluster.
     pub bucket: Option<BucketName>,
@@ -459,7 +462,7 @@ pub struct ListContainerKeys {
 }
 
 /// A block and the key to which it belongs.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ContainerKey {
     /// The block's id in the container.
     pub local: LocalId,
@@ -541,7 +544,7 @@ pub struct ListDamagedRows {
 }
 
 /// The answer to [`ListDamagedRows`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DamagedRows {
     /// The number of all damaged rows.
     pub count: u64,
@@ -550,7 +553,7 @@ pub struct DamagedRows {
 }
 
 /// A damaged row of OM.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DamagedRow {
     /// Its table, for example `key` or `block`.
     pub table: String,
@@ -564,7 +567,7 @@ pub struct DamagedRow {
 /// version that cannot be deleted normally, because the rows of its blocks are damaged. This is
 /// refused (`Invalid`) if nothing is damaged, and (`Locked`) if an object lock protects the
 /// version.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeleteDamagedKey {
     /// The bucket in volume `s3v`. It may be a link.
     pub bucket: BucketName,
@@ -573,7 +576,7 @@ pub struct DeleteDamagedKey {
 }
 
 /// The answer to [`DeleteDamagedKey`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DamagedKeyDeleted {
     /// The number of blocks that will be deleted.
     pub freed_blocks: u64,
@@ -584,7 +587,7 @@ pub struct DamagedKeyDeleted {
 // Volumes and buckets of OM.
 
 /// The limits of a volume or bucket. None means no limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Quota {
     /// The maximum size of all keys in bytes, before replication.
     pub bytes: Option<u64>,
@@ -593,7 +596,7 @@ pub struct Quota {
 }
 
 /// A volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeInfo {
     /// Its name.
     pub name: String,
@@ -650,7 +653,7 @@ pub struct ListVolumes {
 }
 
 /// A bucket of any volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NamespaceBucket {
     /// Its volume.
     pub volume: String,
@@ -676,7 +679,7 @@ pub struct NamespaceBucket {
 }
 
 /// What a bucket has besides its visible objects.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HiddenUsage {
     /// The number of objects that are not the current version of their key.
     pub noncurrent: u64,
@@ -739,7 +742,7 @@ pub struct ListNamespaceBuckets {
 // Lifecycle rules.
 
 /// How much lifecycle rules remove and move.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct LifecycleCounts {
     /// Current versions of keys. In a versioned bucket they get a delete marker, and their bytes
     /// stay.
@@ -787,11 +790,11 @@ impl LifecycleCounts {
 }
 
 /// Asks what the lifecycle worker did, and what it does next.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GetLifecycle {}
 
 /// The answer to [`GetLifecycle`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LifecycleStatus {
     /// All that was removed and moved since the cluster began.
     pub removed: LifecycleCounts,
@@ -821,14 +824,14 @@ pub struct LifecycleStatus {
 }
 
 /// Pauses or resumes the lifecycle rules of all buckets. This outlives restarts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PauseLifecycle {
     /// Whether rules do nothing from now on.
     pub is_paused: bool,
 }
 
 /// Asks what lifecycle rules would do in a bucket. Nothing is changed. The bucket is read in pages.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PreviewLifecycle {
     /// The bucket in volume `s3v`. It may be a link.
     pub bucket: BucketName,
@@ -839,7 +842,7 @@ pub struct PreviewLifecycle {
 }
 
 /// A page of the answer to [`PreviewLifecycle`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LifecyclePreview {
     /// What each rule would do, in the order of the rules. If several rules name a version, the one
     /// that acts first counts.
@@ -854,7 +857,7 @@ pub struct LifecyclePreview {
 }
 
 /// What a rule would do.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RulePreview {
     /// The id of the rule.
     pub id: String,
@@ -867,7 +870,7 @@ pub struct RulePreview {
 }
 
 /// Something that a rule would remove or move.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LifecycleExample {
     /// Its key.
     pub key: String,

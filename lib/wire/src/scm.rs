@@ -1,5 +1,6 @@
 //! Calls of the Storage Container Manager (SCM), which manages containers and datanodes.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::block::{
@@ -17,7 +18,7 @@ use crate::operator::{
 };
 
 /// The state of a container. It only moves forward in this order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum ContainerState {
     /// New blocks can be written.
     Open,
@@ -331,7 +332,7 @@ pub struct HeartbeatReply {
 }
 
 /// The state of a datanode's disk.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DiskReport {
     /// The disk's directory in the datanode's configuration.
     pub path: String,

@@ -7,6 +7,7 @@
 //!
 //! Not here: how bytes are encrypted (gateway), where they are stored ([`crate::segments`]).
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -84,7 +85,7 @@ pub struct ChangeEncryptionKey {
 }
 
 /// See [`ChangeEncryptionKey`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum EncryptionKeyChange {
     /// Creates it.
@@ -98,11 +99,11 @@ pub enum EncryptionKeyChange {
 }
 
 /// Lists all encryption keys by name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ListEncryptionKeys {}
 
 /// An encryption key, without its material.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EncryptionKeyInfo {
     /// Its name.
     pub key: String,

@@ -3,10 +3,13 @@
 //! Secrets never leave OM. A gateway only gets keys that verify signatures of one day, region and
 //! service.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A canonical user id, as in `<Owner><ID>`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(transparent)]
 pub struct UserId(pub String);
 

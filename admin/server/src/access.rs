@@ -13,13 +13,14 @@ use client::service::{CallError, GatewayService, call_gateway};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
-use wire::gateway::{CheckAccess, ExplainRefusal, GatewayCall};
+use wire::gateway::{AccessDecision, CheckAccess, ExplainRefusal, GatewayCall, RefusedRequest};
 use wire::host::HostPort;
 use wire::operator::GetOmOverview;
 use wire::status::{Failure, Status};
 
-use crate::api::{Answer, Call, Operators, json};
-use crate::error::ApiError;
+use crate::api::Operators;
+use crate::error::{ApiError, ApiResult};
+use crate::routes::Route;
 
 /// How long to wait for the answer of a gateway. It needs a few calls to OM.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -38,7 +39,11 @@ pub enum Gateways {
 /// A gateway and its name for people.
 pub(crate) type Named = (String, Arc<dyn GatewayService>);
 
-pub(crate) async fn gateways(operators: &Operators) -> Result<Vec<Named>, ApiError> {
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::new(explain), Route::new(check)]
+}
+
+pub(crate) async fn gateways(operators: &Operators) -> ApiResult<Vec<Named>> {
     let found: Vec<Named> = match operators.gateways() {
         Some(Gateways::Own(gateway)) => vec![("this server".to_owned(), gateway.clone())],
         Some(Gateways::Remote(connect)) => {
@@ -72,13 +77,12 @@ pub(crate) fn ask<C: GatewayCall + Clone>(
     gateways.into_iter().map(ask_one).collect()
 }
 
-pub(crate) async fn explain(operators: &Operators, call: &Call) -> Answer {
-    let request = ExplainRefusal { request_id: call.path("request_id")? };
+async fn explain(operators: &Operators, request: ExplainRefusal) -> ApiResult<RefusedRequest> {
     let mut answers = ask(gateways(operators).await?, &request);
     let (mut asked, mut silent) = (Vec::new(), Vec::new());
     while let Some((name, answer)) = answers.next().await {
         match answer {
-            Ok(Some(refusal)) => return json(refusal),
+            Ok(Some(refusal)) => return Ok(refusal),
             Ok(None) => asked.push(name),
             Err(error) => silent.push(format!("{name} ({error})")),
         }
@@ -98,13 +102,12 @@ pub(crate) async fn explain(operators: &Operators, call: &Call) -> Answer {
     Err(ApiError::Failed { service: "gateway", failure: Failure::new(Status::Retry, message) })
 }
 
-pub(crate) async fn check(operators: &Operators, call: &Call) -> Answer {
-    let question: CheckAccess = call.body()?;
+async fn check(operators: &Operators, question: CheckAccess) -> ApiResult<AccessDecision> {
     let mut answers = ask(gateways(operators).await?, &question);
     let mut failure = Failure::new(Status::Retry, "no gateway answers");
     while let Some((name, answer)) = answers.next().await {
         match answer {
-            Ok(decision) => return json(decision),
+            Ok(decision) => return Ok(decision),
             Err(CallError::Failed(other)) => {
                 failure = Failure::new(other.status, format!("{name}: {other}"))
             }

@@ -7,28 +7,36 @@
 
 use std::collections::BTreeMap;
 
+use admin_api::{
+    Activity, ActivityPeriod, GatewayRequest, GatewaySince, GetActivity, Latency, ListRequests,
+    Requests,
+};
 use client::service::CallError;
 use futures_util::StreamExt;
 use wire::clock::{self, UnixMs};
-use wire::gateway::{self, GatewayCall, GetActivity, ListRequests, Period, Span};
+use wire::gateway::{self, GatewayCall, Period, Span};
 use wire::latency::Latencies;
 
 use crate::access::{ask, gateways};
-use crate::api::{Answer, Call, Operators, json};
-use crate::error::ApiError;
-use crate::view::{Activity, ActivityPeriod, GatewayRequest, GatewaySince, Latency, Requests};
+use crate::api::{Operators, page_size};
+use crate::error::{ApiError, ApiResult};
+use crate::routes::Route;
 
 /// The answers of gateways with their names, and the gateways without an answer with the reason.
 type Answers<T> = (Vec<(String, T)>, Vec<String>);
 
-/// Asks all gateways, or the one that the call names.
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::new(get), Route::new(list_requests)]
+}
+
+/// Asks all gateways, or `only` the one with that name.
 async fn collect<C: GatewayCall + Clone>(
     operators: &Operators,
-    call: &Call,
+    only: Option<String>,
     request: &C,
-) -> Result<Answers<C::Reply>, ApiError> {
+) -> ApiResult<Answers<C::Reply>> {
     let mut named = gateways(operators).await?;
-    if let Some(name) = call.text("gateway") {
+    if let Some(name) = only {
         named.retain(|gateway| gateway.0 == name);
         if named.is_empty() {
             return Err(ApiError::NotFound(format!("gateway {name}")));
@@ -48,11 +56,10 @@ async fn collect<C: GatewayCall + Clone>(
     Ok((answers, silent))
 }
 
-pub(crate) async fn get(operators: &Operators, call: &Call) -> Answer {
-    let span: Span = call.query_as("span")?.unwrap_or_default();
-    let after_ms: UnixMs = call.query_as("after")?.unwrap_or_default();
-    let (answers, silent) = collect(operators, call, &GetActivity { span }).await?;
-    json(add_up(answers, silent, span, after_ms, clock::now_ms()))
+async fn get(operators: &Operators, request: GetActivity) -> ApiResult<Activity> {
+    let GetActivity { span, after, gateway } = request;
+    let (answers, silent) = collect(operators, gateway, &gateway::GetActivity { span }).await?;
+    Ok(add_up(answers, silent, span, after.unwrap_or_default(), clock::now_ms()))
 }
 
 /// Adds up the periods of all gateways that are over and began after `after_ms`.
@@ -138,20 +145,20 @@ fn show(period: &Period) -> ActivityPeriod {
     }
 }
 
-pub(crate) async fn list_requests(operators: &Operators, call: &Call) -> Answer {
-    let text = |name| call.text(name).unwrap_or_default().to_owned();
-    let status = text("status");
+async fn list_requests(operators: &Operators, request: ListRequests) -> ApiResult<Requests> {
+    let ListRequests { text, status, max, pages, gateway } = request;
     let digits = status.trim_end_matches(['x', 'X']);
     if status.len() > 3 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(ApiError::BadRequest(format!(
             "status={status}: give a status like 404, or 4xx"
         )));
     }
-    let max = call.max()?;
-    let is_without_pages = call.text("pages") == Some("false");
-    let filter =
-        ListRequests { text: text("text"), status: digits.to_owned(), max, is_without_pages };
-    let (answers, silent) = collect(operators, call, &filter).await?;
+
+    let max = page_size(max);
+    let is_without_pages = pages == Some(false);
+    let filter = gateway::ListRequests { text, status: digits.to_owned(), max, is_without_pages };
+    let (answers, silent) = collect(operators, gateway, &filter).await?;
+
     let of_gateway = |(gateway, requests): (String, Vec<_>)| {
         requests
             .into_iter()
@@ -160,7 +167,7 @@ pub(crate) async fn list_requests(operators: &Operators, call: &Call) -> Answer 
     let mut requests: Vec<GatewayRequest> = answers.into_iter().flat_map(of_gateway).collect();
     requests.sort_by_key(|request| std::cmp::Reverse(request.request.answered_ms));
     requests.truncate(max as usize);
-    json(Requests { silent, requests })
+    Ok(Requests { silent, requests })
 }
 
 #[cfg(test)]

@@ -6,18 +6,16 @@
 //! Not here: the format of a backup (`consensus`), where it is saved (the caller).
 
 use std::pin::Pin;
-use std::sync::Arc;
 
+use admin_api::GetBackup;
 use axum::body::Body;
-use axum::extract::{Path, Request, State};
-use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use http::header::CONTENT_TYPE;
 use wire::status::Failure;
 
 use crate::api::Operators;
-use crate::error::ApiError;
+use crate::error::{ApiError, ApiResult};
+use crate::routes::Route;
 
 /// The bytes of a backup.
 pub type BackupStream = Pin<Box<dyn Stream<Item = Result<Bytes, Failure>> + Send>>;
@@ -28,24 +26,12 @@ pub trait Backups: Send + Sync {
     fn begin(&self, group: &str) -> Option<BackupStream>;
 }
 
-pub(crate) async fn get(
-    State(operators): State<Arc<Operators>>,
-    Path(group): Path<String>,
-    request: Request,
-) -> Response {
-    match begin(&operators, &group, request).await {
-        Ok(body) => ([(CONTENT_TYPE, "application/octet-stream")], body).into_response(),
-        Err(error) => error.into_response(),
-    }
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::stream(get)]
 }
 
-async fn begin(operators: &Operators, group: &str, request: Request) -> Result<Body, ApiError> {
-    operators.admit(request).await?;
-    let service = match group {
-        "om" => "om",
-        "scm" => "scm",
-        _ => return Err(ApiError::NotFound(format!("group {group}; there are om and scm"))),
-    };
+async fn get(operators: &Operators, request: GetBackup) -> ApiResult<Body> {
+    let group = request.group.name();
     let absent = || {
         ApiError::Conflict(format!(
             "no replica of {group} runs here: ask a node whose node.roles has {group}"
@@ -56,7 +42,7 @@ async fn begin(operators: &Operators, group: &str, request: Request) -> Result<B
     // If the backup cannot even begin, the answer is an error.
     let first = match pieces.next().await {
         Some(Ok(first)) => first,
-        Some(Err(failure)) => return Err(ApiError::Failed { service, failure }),
+        Some(Err(failure)) => return Err(ApiError::Failed { service: group, failure }),
         None => Bytes::new(),
     };
     tracing::info!(group, "a backup is read");

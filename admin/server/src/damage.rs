@@ -10,24 +10,29 @@
 
 use std::collections::BTreeSet;
 
+use admin_api::{Damage, GetDamage, KeyList, KeyRef};
 use wire::operator::{
     DamageScope, DeleteDamagedKey, ListDamagedRows, ListKeysOfBlocks, ListUnreadableBlocks,
     PAGE_MAX,
 };
 
-use crate::api::{Answer, Call, Operators, json};
-use crate::error::ApiError;
-use crate::view::{Damage, KeyList, KeyRef};
+use crate::api::Operators;
+use crate::error::ApiResult;
+use crate::routes::Route;
 
 /// Maximum number of keys that are named.
 const KEYS_MAX: usize = 10_000;
 
-pub(crate) async fn get(operators: &Operators, _call: &Call) -> Answer {
-    json(find(operators, KEYS_MAX).await?)
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::new(get), Route::new(Operators::om::<DeleteDamagedKey>)]
+}
+
+async fn get(operators: &Operators, _: GetDamage) -> ApiResult<Damage> {
+    find(operators, KEYS_MAX).await
 }
 
 /// Returns what is known to be damaged. See [`keys`] for `enough`.
-pub(crate) async fn find(operators: &Operators, enough: usize) -> Result<Damage, ApiError> {
+pub(crate) async fn find(operators: &Operators, enough: usize) -> ApiResult<Damage> {
     let rows = operators.om(ListDamagedRows { max: PAGE_MAX }).await?;
     let unreadable = keys(operators, DamageScope::AllReplicas, enough).await?;
     let mut at_risk = keys(operators, DamageScope::SomeReplicas, enough).await?;
@@ -47,7 +52,7 @@ pub(crate) async fn keys(
     operators: &Operators,
     scope: DamageScope,
     enough: usize,
-) -> Result<KeyList, ApiError> {
+) -> ApiResult<KeyList> {
     let mut keys = BTreeSet::new();
     let mut after = None;
     let mut has_more_keys = false;
@@ -67,8 +72,4 @@ pub(crate) async fn keys(
         }
     }
     Ok(KeyList { keys: keys.into_iter().collect(), has_more: has_more_keys })
-}
-
-pub(crate) async fn delete_key(operators: &Operators, call: &Call) -> Answer {
-    json(operators.om(call.body::<DeleteDamagedKey>()?).await?)
 }

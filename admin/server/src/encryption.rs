@@ -1,21 +1,16 @@
 //! Routes for the keys of the built-in key service. Their material never leaves OM.
 
-use serde::Deserialize;
-use wire::om::{ChangeEncryptionKey, EncryptionKeyChange, ListEncryptionKeys};
+use admin_api::ChangeEncryptionKey;
+use wire::om::ListEncryptionKeys;
 
-use crate::api::{Answer, Call, Operators, json};
+use crate::api::Operators;
+use crate::error::ApiResult;
+use crate::routes::Route;
 
-pub(crate) async fn list(operators: &Operators, _: &Call) -> Answer {
-    json(operators.om(ListEncryptionKeys {}).await?)
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::new(Operators::om::<ListEncryptionKeys>), Route::new(change)]
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Change {
-    change: EncryptionKeyChange,
-}
-
-pub(crate) async fn change(operators: &Operators, call: &Call) -> Answer {
-    let Change { change } = call.body()?;
-    json(operators.om(ChangeEncryptionKey { key: call.path("key")?, change }).await?)
+async fn change(operators: &Operators, request: ChangeEncryptionKey) -> ApiResult<()> {
+    operators.om(wire::om::ChangeEncryptionKey { key: request.key, change: request.change }).await
 }

@@ -1,13 +1,13 @@
 //! Errors of the admin API: a status for programs, a code that never changes, and a message for
 //! people.
 
+use admin_api::Refusal;
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use client::http::Throttled;
 use client::service::CallError;
 use http::StatusCode;
 use http::header::RETRY_AFTER;
-use serde::{Deserialize, Serialize};
 use wire::om::Rejection;
 use wire::status::{Failure, Status};
 
@@ -48,14 +48,7 @@ pub enum ApiError {
     },
 }
 
-/// The JSON form of an error.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ErrorBody {
-    /// The code for programs. It never changes.
-    pub code: String,
-    /// The message for people.
-    pub message: String,
-}
+pub(crate) type ApiResult<T> = Result<T, ApiError>;
 
 impl ApiError {
     /// Converts an error of OM.
@@ -121,7 +114,7 @@ impl ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let (status, code) = self.parts();
-        let body = ErrorBody { code: code.to_owned(), message: self.to_string() };
+        let body = Refusal::new(code, self.to_string());
         let retry_after = match self {
             Self::Throttled(throttled) => Some([(RETRY_AFTER, throttled.retry_after_s)]),
             _ => None,

@@ -2,40 +2,35 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use admin_api::{AddMember, GetGroup, PromoteMember, RemoveMember, Service, TransferLeadership};
 use tokio::time::timeout;
-use wire::group::{GroupInfo, Member, MemberInfo, MemberRole, MembershipChange};
-use wire::operator::{GetGroup, GetOmOverview, GetScmOverview, TransferLeadership};
+use wire::group::{GroupInfo, MemberInfo, MemberRole, MembershipChange};
+use wire::operator::{self, GetOmOverview, GetScmOverview};
 
-use crate::api::{Answer, Call, Operators, json};
-use crate::error::ApiError;
+use crate::api::Operators;
+use crate::error::{ApiError, ApiResult};
+use crate::routes::Route;
 
 /// How long to wait for a leader. If there is one, it answers within this.
 const LEADER_PATIENCE: Duration = Duration::from_secs(3);
 
-/// One of the two Raft groups.
-#[derive(Clone, Copy)]
-pub(crate) enum Group {
-    Om,
-    Scm,
-}
-
-fn group(call: &Call) -> Result<Group, ApiError> {
-    let name: String = call.path("group")?;
-    match name.as_str() {
-        "om" => Ok(Group::Om),
-        "scm" => Ok(Group::Scm),
-        _ => Err(ApiError::NotFound(format!("group {name}; there are om and scm"))),
-    }
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(get),
+        Route::new(add),
+        Route::new(promote),
+        Route::new(remove),
+        Route::new(transfer),
+    ]
 }
 
 /// Returns the group as its leader sees it, or, without a leader, as any replica does. A replica
 /// that waits to be added or has just been removed may answer too, and knows little.
-pub(crate) async fn info(operators: &Operators, group: Group) -> Result<GroupInfo, ApiError> {
+pub(crate) async fn info(operators: &Operators, group: Service) -> ApiResult<GroupInfo> {
     let ask = || async {
         match group {
-            Group::Om => operators.om(GetGroup {}).await,
-            Group::Scm => operators.scm(GetGroup {}).await,
+            Service::Om => operators.om(operator::GetGroup {}).await,
+            Service::Scm => operators.scm(operator::GetGroup {}).await,
         }
     };
     let found = ask().await?;
@@ -45,8 +40,8 @@ pub(crate) async fn info(operators: &Operators, group: Group) -> Result<GroupInf
     // Only a leader answers this call, and the client then sends the next call there first.
     let lead = async {
         match group {
-            Group::Om => operators.om(GetOmOverview {}).await.map(drop),
-            Group::Scm => operators.scm(GetScmOverview {}).await.map(drop),
+            Service::Om => operators.om(GetOmOverview {}).await.map(drop),
+            Service::Scm => operators.scm(GetScmOverview {}).await.map(drop),
         }
     };
     match timeout(LEADER_PATIENCE, lead).await {
@@ -55,35 +50,38 @@ pub(crate) async fn info(operators: &Operators, group: Group) -> Result<GroupInf
     }
 }
 
-async fn change(operators: &Operators, call: &Call, change: MembershipChange) -> Answer {
-    match group(call)? {
-        Group::Om => operators.om(change).await?,
-        Group::Scm => operators.scm(change).await?,
+async fn change(
+    operators: &Operators,
+    group: Service,
+    change: MembershipChange,
+) -> ApiResult<GroupInfo> {
+    match group {
+        Service::Om => operators.om(change).await?,
+        Service::Scm => operators.scm(change).await?,
     }
-    get(operators, call).await
+    info(operators, group).await
 }
 
-pub(crate) async fn get(operators: &Operators, call: &Call) -> Answer {
-    json(info(operators, group(call)?).await?)
+async fn get(operators: &Operators, request: GetGroup) -> ApiResult<GroupInfo> {
+    info(operators, request.group).await
 }
 
-pub(crate) async fn add(operators: &Operators, call: &Call) -> Answer {
-    change(operators, call, MembershipChange::AddLearner(call.body::<Member>()?)).await
+async fn add(operators: &Operators, request: AddMember) -> ApiResult<GroupInfo> {
+    change(operators, request.group, MembershipChange::AddLearner(request.member)).await
 }
 
-pub(crate) async fn promote(operators: &Operators, call: &Call) -> Answer {
-    change(operators, call, MembershipChange::Promote { raft_id: call.path("raft_id")? }).await
+async fn promote(operators: &Operators, request: PromoteMember) -> ApiResult<GroupInfo> {
+    change(operators, request.group, MembershipChange::Promote { raft_id: request.raft_id }).await
 }
 
-pub(crate) async fn remove(operators: &Operators, call: &Call) -> Answer {
-    let force = call.text("force") == Some("true");
-    let raft_id = call.path("raft_id")?;
+async fn remove(operators: &Operators, request: RemoveMember) -> ApiResult<GroupInfo> {
+    let RemoveMember { group, raft_id, force } = request;
     if let Some(refusal) =
-        fewer_failures(&info(operators, group(call)?).await?, raft_id).filter(|_| !force)
+        fewer_failures(&info(operators, group).await?, raft_id).filter(|_| !force)
     {
         return Err(ApiError::Conflict(refusal));
     }
-    change(operators, call, MembershipChange::Remove { raft_id, force }).await
+    change(operators, group, MembershipChange::Remove { raft_id, force }).await
 }
 
 /// Returns the reason not to remove a member: the group would survive fewer failures than now.
@@ -105,26 +103,20 @@ fn fewer_failures(group: &GroupInfo, raft_id: u64) -> Option<String> {
     })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Transfer {
-    #[serde(default)]
-    raft_id: Option<u64>,
-}
-
-pub(crate) async fn transfer(operators: &Operators, call: &Call) -> Answer {
-    let body: Transfer = call.body()?;
-    let request = TransferLeadership { raft_id: body.raft_id };
-    match group(call)? {
-        Group::Om => operators.om(request).await?,
-        Group::Scm => operators.scm(request).await?,
+async fn transfer(operators: &Operators, request: TransferLeadership) -> ApiResult<GroupInfo> {
+    let TransferLeadership { group, raft_id } = request;
+    let request = operator::TransferLeadership { raft_id };
+    match group {
+        Service::Om => operators.om(request).await?,
+        Service::Scm => operators.scm(request).await?,
     }
-    get(operators, call).await
+    info(operators, group).await
 }
 
 #[cfg(test)]
 mod tests {
     use uuid::Uuid;
+    use wire::group::Member;
 
     use super::*;
 

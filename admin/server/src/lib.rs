@@ -2,8 +2,8 @@
 //!
 //! * `health`: `GET /healthz/live`, `/healthz/ready`, `/metrics`. They need no proof, because they
 //!   show no data.
-//! * `routes`: the route table of `/api/v1`, and the path from each request to its answer, both in
-//!   JSON. `api`: what all routes use.
+//! * `routes`: connects the endpoints that `admin_api` declares with their handlers. `operation`:
+//!   decodes requests. `dispatch`: the steps of every call. `api`: what all routes use.
 //! * `proof`: checks who may call the API, even for reading: holders of the cluster key or of the
 //!   root credentials.
 //! * `om`, `scm`, `group`, `namespace`: routes for one resource each. Each route calls OM or SCM.
@@ -13,7 +13,6 @@
 //! * `activity`: shows what all gateways have done lately, over time and request by request.
 //! * `damage`: finds what is damaged beyond repair, and names the affected keys.
 //! * `status`: lists the cluster's problems first, with advice.
-//! * `view`: answers that combine several calls. All other answers are types of `wire::operator`.
 //! * `error`: errors with status, code and message.
 //!
 //! Invariants:
@@ -30,6 +29,7 @@ mod activity;
 mod api;
 mod backup;
 mod damage;
+mod dispatch;
 mod encryption;
 mod error;
 mod group;
@@ -39,16 +39,37 @@ mod locate;
 mod namespace;
 mod om;
 mod openapi;
+mod operation;
 mod proof;
 mod routes;
 mod scm;
 mod status;
-pub mod view;
 
 pub use access::{GatewayConnector, Gateways};
-pub use api::{CHALLENGE_PATH, Operators};
+pub use api::Operators;
 pub use backup::{BackupStream, Backups};
+pub use dispatch::api_router;
 pub use error::ApiError;
 pub use health::{MetricsError, Readiness, record_metrics, router};
-pub use proof::{Root, prove};
-pub use routes::{ROUTES, Route, api_router};
+pub use proof::Root;
+
+/// Returns the routes of all topics.
+fn all_routes() -> impl Iterator<Item = routes::Route> {
+    [
+        access::routes(),
+        activity::routes(),
+        backup::routes(),
+        damage::routes(),
+        encryption::routes(),
+        group::routes(),
+        lifecycle::routes(),
+        locate::routes(),
+        namespace::routes(),
+        om::routes(),
+        openapi::routes(),
+        scm::routes(),
+        status::routes(),
+    ]
+    .into_iter()
+    .flatten()
+}

@@ -2,16 +2,13 @@
 
 use wire::operator::{GetLifecycle, PauseLifecycle, PreviewLifecycle};
 
-use crate::api::{Answer, Call, Operators, json};
+use crate::api::Operators;
+use crate::routes::Route;
 
-pub(crate) async fn status(operators: &Operators, _call: &Call) -> Answer {
-    json(operators.om(GetLifecycle {}).await?)
-}
-
-pub(crate) async fn pause(operators: &Operators, call: &Call) -> Answer {
-    json(operators.om(call.body::<PauseLifecycle>()?).await?)
-}
-
-pub(crate) async fn preview(operators: &Operators, call: &Call) -> Answer {
-    json(operators.om(call.body::<PreviewLifecycle>()?).await?)
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(Operators::om::<GetLifecycle>),
+        Route::new(Operators::om::<PauseLifecycle>),
+        Route::new(Operators::om::<PreviewLifecycle>),
+    ]
 }

@@ -2,25 +2,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use admin_api::{BlockLocation, KeyLocation, LocateKey};
 use wire::ids::ContainerId;
-use wire::names::{BucketName, KeyName};
 use wire::operator::{ContainerDetails, GetContainers, KeyBlocks, WhereKey};
 use wire::segments::stored_range;
 
-use crate::api::{Answer, Call, Operators, json};
-use crate::error::ApiError;
-use crate::view::{BlockLocation, KeyLocation};
+use crate::api::Operators;
+use crate::error::ApiResult;
+use crate::routes::Route;
 
-pub(crate) async fn key(operators: &Operators, call: &Call) -> Answer {
-    let missing = |name: &str| ApiError::BadRequest(format!("name the {name}"));
-    let bucket: BucketName = call.query_as("bucket")?.ok_or_else(|| missing("bucket"))?;
-    // Not parsed as JSON, because a key may look like a number.
-    let key = KeyName::new(call.text("key").ok_or_else(|| missing("key"))?)
-        .map_err(|error| ApiError::BadRequest(error.to_string()))?;
-    let from = call.query_as("from")?.unwrap_or(0);
-    let version_id = call.text("version_id").map(str::to_owned);
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::new(key)]
+}
+
+async fn key(operators: &Operators, request: LocateKey) -> ApiResult<KeyLocation> {
+    let LocateKey { bucket, key, from, version_id } = request;
     let request = WhereKey { bucket: bucket.clone(), key: key.clone(), from, version_id };
     let blocks = operators.om(request).await?;
+
     let containers: BTreeSet<ContainerId> =
         blocks.entries.iter().map(|entry| entry.block.container).collect();
     let details = if containers.is_empty() {
@@ -28,7 +27,7 @@ pub(crate) async fn key(operators: &Operators, call: &Call) -> Answer {
     } else {
         operators.scm(GetContainers { containers: containers.into_iter().collect() }).await?
     };
-    json(join(bucket.as_str(), key.as_str(), blocks, details))
+    Ok(join(bucket.as_str(), key.as_str(), blocks, details))
 }
 
 fn join(bucket: &str, key: &str, blocks: KeyBlocks, details: Vec<ContainerDetails>) -> KeyLocation {

@@ -1,47 +1,55 @@
 //! Routes for Ozone's namespace: volumes, and the buckets and links in them.
 
-use serde::Deserialize;
+use admin_api::{
+    CreateBucket, CreateVolume, DeleteBucket, DeleteVolume, GetBucket, GetVolume, ListBuckets,
+    ListVolumes, Page, SetBucketQuota, SetVolume,
+};
 use wire::names::BucketName;
-use wire::om::UserId;
 use wire::operator::{
-    CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume, ListNamespaceBuckets,
-    ListVolumes, Quota, SetBucketQuota, SetVolume,
+    self, CreateNamespaceBucket, DeleteNamespaceBucket, ListNamespaceBuckets, NamespaceBucket,
+    VolumeInfo,
 };
 
-use crate::api::{Answer, Call, Operators, json};
-use crate::error::ApiError;
-use crate::view::Page;
+use crate::api::{Operators, page_size};
+use crate::error::{ApiError, ApiResult};
+use crate::routes::Route;
 
-pub(crate) async fn list_volumes(operators: &Operators, call: &Call) -> Answer {
-    let max = call.max()?;
-    let owner = call.text("owner").map(|owner| UserId(owner.to_owned()));
-    let after = call.text("after").unwrap_or("").to_owned();
-    let items = operators.om(ListVolumes { owner, after, max }).await?;
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(list_volumes),
+        Route::new(create_volume),
+        Route::new(get_volume),
+        Route::new(set_volume),
+        Route::new(delete_volume),
+        Route::new(list_buckets),
+        Route::new(create_bucket),
+        Route::new(get_bucket),
+        Route::new(set_quota),
+        Route::new(delete_bucket),
+    ]
+}
+
+async fn list_volumes(operators: &Operators, request: ListVolumes) -> ApiResult<Page<VolumeInfo>> {
+    let max = page_size(request.max);
+    let after = request.after.unwrap_or_default();
+    let items = operators.om(operator::ListVolumes { owner: request.owner, after, max }).await?;
     let next = items.last().map(|last| last.name.clone()).filter(|_| items.len() >= max as usize);
-    json(Page { items, next })
+    Ok(Page { items, next })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewVolume {
-    name: BucketName,
-    #[serde(default)]
-    owner: Option<UserId>,
-    #[serde(default)]
-    quota: Quota,
-}
-
-pub(crate) async fn create_volume(operators: &Operators, call: &Call) -> Answer {
-    let NewVolume { name, owner, quota } = call.body()?;
+async fn create_volume(operators: &Operators, request: CreateVolume) -> ApiResult<()> {
+    let CreateVolume { name, owner, quota } = request;
     let owner = owner.unwrap_or_else(|| operators.root_user.clone());
-    json(operators.om(CreateVolume { name, owner, quota }).await?)
+    operators.om(operator::CreateVolume { name, owner, quota }).await
 }
 
-pub(crate) async fn get_volume(operators: &Operators, call: &Call) -> Answer {
-    let name: BucketName = call.path_as("volume")?;
-    let page = operators.om(ListVolumes { owner: None, after: just_before(&name), max: 1 }).await?;
+async fn get_volume(operators: &Operators, request: GetVolume) -> ApiResult<VolumeInfo> {
+    let name = request.volume;
+    let page = operators
+        .om(operator::ListVolumes { owner: None, after: just_before(&name), max: 1 })
+        .await?;
     let found = page.into_iter().find(|volume| volume.name == name.as_str());
-    json(found.ok_or_else(|| ApiError::NotFound(format!("volume {name}")))?)
+    found.ok_or_else(|| ApiError::NotFound(format!("volume {name}")))
 }
 
 /// Returns a text so close below `name` that a list after it begins with `name`, if that exists.
@@ -55,73 +63,46 @@ fn just_before(name: &BucketName) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct VolumeChange {
-    #[serde(default)]
-    owner: Option<UserId>,
-    #[serde(default)]
-    quota: Option<Quota>,
+async fn set_volume(operators: &Operators, request: SetVolume) -> ApiResult<()> {
+    let SetVolume { volume, owner, quota } = request;
+    operators.om(operator::SetVolume { name: volume, owner, quota }).await
 }
 
-pub(crate) async fn set_volume(operators: &Operators, call: &Call) -> Answer {
-    let VolumeChange { owner, quota } = call.body()?;
-    json(operators.om(SetVolume { name: call.path_as("volume")?, owner, quota }).await?)
+async fn delete_volume(operators: &Operators, request: DeleteVolume) -> ApiResult<()> {
+    operators.om(operator::DeleteVolume { name: request.volume }).await
 }
 
-pub(crate) async fn delete_volume(operators: &Operators, call: &Call) -> Answer {
-    json(operators.om(DeleteVolume { name: call.path_as("volume")? }).await?)
-}
-
-pub(crate) async fn list_buckets(operators: &Operators, call: &Call) -> Answer {
-    let max = call.max()?;
-    let volume = call.path_as("volume")?;
-    let after = call.text("after").unwrap_or("").to_owned();
-    let items = operators.om(ListNamespaceBuckets { volume, after, max }).await?;
+async fn list_buckets(
+    operators: &Operators,
+    request: ListBuckets,
+) -> ApiResult<Page<NamespaceBucket>> {
+    let max = page_size(request.max);
+    let after = request.after.unwrap_or_default();
+    let items = operators.om(ListNamespaceBuckets { volume: request.volume, after, max }).await?;
     let next =
         items.last().map(|last| last.name.to_string()).filter(|_| items.len() >= max as usize);
-    json(Page { items, next })
+    Ok(Page { items, next })
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NewBucket {
-    name: BucketName,
-    #[serde(default)]
-    owner: Option<UserId>,
-    #[serde(default)]
-    quota: Quota,
-    #[serde(default)]
-    source: Option<(BucketName, BucketName)>,
-}
-
-pub(crate) async fn create_bucket(operators: &Operators, call: &Call) -> Answer {
-    let NewBucket { name, owner, quota, source } = call.body()?;
+async fn create_bucket(operators: &Operators, request: CreateBucket) -> ApiResult<()> {
+    let CreateBucket { volume, name, owner, quota, source } = request;
     let owner = owner.unwrap_or_else(|| operators.root_user.clone());
-    let volume = call.path_as("volume")?;
-    json(operators.om(CreateNamespaceBucket { volume, name, owner, quota, source }).await?)
+    operators.om(CreateNamespaceBucket { volume, name, owner, quota, source }).await
 }
 
-pub(crate) async fn get_bucket(operators: &Operators, call: &Call) -> Answer {
-    let volume: BucketName = call.path_as("volume")?;
-    let name: BucketName = call.path_as("bucket")?;
+async fn get_bucket(operators: &Operators, request: GetBucket) -> ApiResult<NamespaceBucket> {
+    let GetBucket { volume, bucket: name } = request;
     let request =
         ListNamespaceBuckets { volume: volume.clone(), after: just_before(&name), max: 1 };
     let found = operators.om(request).await?.into_iter().find(|bucket| bucket.name == name);
-    json(found.ok_or_else(|| ApiError::NotFound(format!("bucket {name} in volume {volume}")))?)
+    found.ok_or_else(|| ApiError::NotFound(format!("bucket {name} in volume {volume}")))
 }
 
-pub(crate) async fn set_quota(operators: &Operators, call: &Call) -> Answer {
-    let request = SetBucketQuota {
-        volume: call.path_as("volume")?,
-        name: call.path_as("bucket")?,
-        quota: call.body()?,
-    };
-    json(operators.om(request).await?)
+async fn set_quota(operators: &Operators, request: SetBucketQuota) -> ApiResult<()> {
+    let SetBucketQuota { volume, bucket, quota } = request;
+    operators.om(operator::SetBucketQuota { volume, name: bucket, quota }).await
 }
 
-pub(crate) async fn delete_bucket(operators: &Operators, call: &Call) -> Answer {
-    let request =
-        DeleteNamespaceBucket { volume: call.path_as("volume")?, name: call.path_as("bucket")? };
-    json(operators.om(request).await?)
+async fn delete_bucket(operators: &Operators, request: DeleteBucket) -> ApiResult<()> {
+    operators.om(DeleteNamespaceBucket { volume: request.volume, name: request.bucket }).await
 }

@@ -1,87 +1,135 @@
-//! Describes the admin API as an OpenAPI document, made from its table of routes.
+//! Describes the admin API as an OpenAPI document, made from the types of its endpoints.
+//!
+//! A copy is committed as `admin/api/openapi.json`, from which the console's types are generated.
 
-use serde_json::{Map, Value, json};
+use admin_api::signature::CHALLENGE_PATH;
+use admin_api::{GetOpenApi, Refusal};
+use schemars::SchemaGenerator;
+use schemars::generate::SchemaSettings;
+use serde_json::{Value, json};
 
-use crate::api::{Answer, Call, Operators};
-use crate::routes::{ROUTES, Route};
+use crate::api::Operators;
+use crate::error::ApiResult;
+use crate::operation::Operation;
+use crate::routes::Route;
 
-pub(crate) async fn get(_: &Operators, _: &Call) -> Answer {
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::new(get)]
+}
+
+async fn get(_: &Operators, _: GetOpenApi) -> ApiResult<Value> {
     Ok(document())
 }
 
 fn document() -> Value {
-    let mut paths = Map::new();
-    for route in ROUTES {
-        let operations = paths.entry(route.path).or_insert_with(|| json!({}));
-        operations[route.method.to_lowercase()] = operation(route);
+    let mut settings = SchemaSettings::draft2020_12().for_serialize();
+    settings.definitions_path = "/components/schemas".into();
+    let mut schemas = settings.into_generator();
+
+    let mut paths = json!({ CHALLENGE_PATH: { "get": {
+        "summary": "Returns the challenge that signatures for this node must cover",
+        "security": [],
+        "responses": { "200": { "description": "Success.", "content": { "text/plain": {} } } },
+    } } });
+    for Route { operation, .. } in crate::all_routes() {
+        let method = operation.method.as_str().to_lowercase();
+        paths[operation.path][method] = describe(&operation, &mut schemas);
     }
+
     json!({
         "openapi": "3.1.0",
-        "info": {
-            "title": "Ferrozone admin API",
-            "version": env!("CARGO_PKG_VERSION"),
-            "description": "Root signs each call with Signature Version 4 for the service s3, \
-                            with a signed body. The query parameter `challenge` holds what \
-                            `/api/v1/challenge` answers.",
-        },
+        "info": { "title": "Ferrozone admin API", "version": env!("CARGO_PKG_VERSION") },
         "paths": paths,
-        "components": { "securitySchemes": {
-            "signature": { "type": "apiKey", "in": "header", "name": "Authorization" },
-        } },
-        "security": [{ "signature": [] }],
+        "security": [{ "signature": [], "challenge": [] }],
+        "components": {
+            "responses": { "Refusal": {
+                "description": "The call was refused or failed.",
+                "content": json_content(schemas.subschema_for::<Refusal>().as_value()),
+            } },
+            "schemas": schemas.take_definitions(true),
+            "securitySchemes": {
+                "signature": {
+                    "type": "apiKey", "in": "header", "name": "Authorization",
+                    "description": "Root's Signature Version 4 for service s3, with a signed body.",
+                },
+                "challenge": {
+                    "type": "apiKey", "in": "query", "name": "challenge",
+                    "description": format!("The response of `{CHALLENGE_PATH}`."),
+                },
+            },
+        },
     })
 }
 
-fn operation(route: &Route) -> Value {
-    let inside = route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let mut parameters: Vec<Value> = inside.map(|name| parameter(name, "path")).collect();
-    parameters.extend(words(route.query).map(|name| parameter(name, "query")));
-    parameters.push(parameter("challenge", "query"));
-    let mut operation = json!({
-        "summary": route.about,
-        "parameters": parameters,
+fn describe(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
+    let parameters = operation.parameters.iter().map(|parameter| {
+        json!({
+            "name": parameter.name,
+            "in": if parameter.is_in_path { "path" } else { "query" },
+            "required": parameter.is_required,
+            "schema": parameter.schema,
+        })
+    });
+    let content = match operation.response {
+        Some(schema) => json_content(schema(schemas).as_value()),
+        None => json!({ "application/octet-stream": {} }),
+    };
+
+    let mut object = json!({
+        "operationId": operation.id,
+        "summary": operation.description.trim_end_matches('.').split(". ").next(),
+        "description": operation.description,
+        "parameters": parameters.collect::<Value>(),
         "responses": {
-            "200": { "description": "The answer.", "content": { "application/json": {} } },
-            "default": { "description": "A refusal: {code, message}.", "content": { "application/json": {} } },
+            "200": { "description": "Success.", "content": content },
+            "default": { "$ref": "#/components/responses/Refusal" },
         },
     });
-    if !route.body.is_empty() {
-        let properties: Map<String, Value> = words(route.body)
-            .map(|name| (name.trim_end_matches('?').to_owned(), json!({})))
-            .collect();
-        let required: Vec<&str> = words(route.body).filter(|name| !name.ends_with('?')).collect();
-        let schema = json!({ "type": "object", "properties": properties, "required": required });
-        operation["requestBody"] =
-            json!({ "content": { "application/json": { "schema": schema } } });
+    if let Some(body) = &operation.body {
+        let is_required = body["required"].get(0).is_some();
+        object["requestBody"] = json!({ "required": is_required, "content": json_content(body) });
     }
-    operation
+    object
 }
 
-fn parameter(name: &str, place: &str) -> Value {
-    json!({ "name": name, "in": place, "required": place == "path" || name == "challenge", "schema": { "type": "string" } })
-}
-
-fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(", ").filter(|word| !word.is_empty())
+fn json_content(schema: &Value) -> Value {
+    json!({ "application/json": { "schema": schema } })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+    use std::fs;
+
     use super::*;
 
+    const API_CRATE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../api");
+
     #[test]
-    fn every_route_is_described() {
-        let document = document();
-        let known = document["paths"]
-            .as_object()
-            .unwrap()
-            .values()
-            .map(|path| path.as_object().unwrap().len());
-        assert_eq!(known.sum::<usize>(), ROUTES.len());
-        let quota = &document["paths"]["/api/v1/volumes/{volume}/buckets"]["post"];
-        assert_eq!(quota["parameters"][0]["name"], "volume");
-        let schema = &quota["requestBody"]["content"]["application/json"]["schema"];
-        assert_eq!(schema["required"], json!(["name"]));
-        assert!(schema["properties"].get("quota").is_some());
+    fn committed_document_is_current() {
+        let (file, text) = (format!("{API_CRATE}/openapi.json"), format!("{:#}\n", document()));
+        if std::env::var_os("UPDATE_FORMATS").is_some() {
+            fs::write(&file, &text).unwrap();
+        }
+        assert!(
+            fs::read_to_string(file).unwrap() == text,
+            "the admin API has changed: run this test with UPDATE_FORMATS=1, then build the console"
+        );
+    }
+
+    /// Rust cannot list the implementations of a trait, so this test reads the source.
+    #[test]
+    fn every_declared_endpoint_is_served() {
+        let mut declared = BTreeSet::new();
+        for file in fs::read_dir(format!("{API_CRATE}/src")).unwrap() {
+            let source = fs::read_to_string(file.unwrap().path()).unwrap();
+            let types = source.lines().filter_map(|line| line.strip_prefix("impl Endpoint for "));
+            let names = types.filter_map(|path| path.trim_end_matches(" {").rsplit(':').next());
+            declared.extend(names.map(str::to_owned));
+        }
+
+        let served: BTreeSet<_> = crate::all_routes().map(|route| route.operation.id).collect();
+        let unmatched: Vec<_> = declared.symmetric_difference(&served).collect();
+        assert!(unmatched.is_empty(), "add {unmatched:?} to the routes of their topics");
     }
 }

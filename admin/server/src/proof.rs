@@ -2,16 +2,9 @@
 //! beside a node's files) or the root credentials (`curl --aws-sigv4 "aws:amz:REGION:s3"`, other
 //! tools).
 //!
-//! ```text
-//!   GET /api/v1/challenge -> 16 random bytes that this process drew at its start, in hexadecimal
-//!   authorization: Ferrozone cluster=<id>,time=<Unix ms>,nonce=<16 bytes>,digest=<SHA-256 of the body>,
-//!                  challenge=<as answered>,mac=<HMAC-SHA256>
-//! ```
-//!
-//! The HMAC covers cluster id, method, path with query, digest, time, nonce and challenge; bytes
-//! are in hexadecimal. It is checked before the body is read, and then the body is checked against
-//! the digest. Root's signature covers the query, so root sends the challenge there:
-//! `?challenge=...`.
+//! The proof ([`admin_api::signature`]) is checked before the body is read, and then the body is
+//! checked against the digest. Root's signature covers the query, so root sends the challenge
+//! there: `?challenge=...`.
 //!
 //! A node does not know by which names it is reached, so its challenge identifies it. A captured
 //! call therefore works on no other node, nor on the same node after a restart, when the nonces are
@@ -31,8 +24,9 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use admin_api::signature::{PURPOSE, SCHEME, signed_parts};
 use client::http::{Seat, Sender, Throttle};
-use http::header::{AUTHORIZATION, HeaderValue};
+use http::header::AUTHORIZATION;
 use http::request::Parts;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -42,13 +36,9 @@ use wire::limits::CLOCK_SKEW_MS;
 
 use crate::error::ApiError;
 
-/// The purpose that the proof is bound to. A proof for another purpose is not valid here.
-const PURPOSE: &str = "ferrozone admin 2";
 /// The query parameter with the challenge. Root sends it there because root's signature covers the
 /// query.
 const CHALLENGE_PARAMETER: &str = "challenge";
-/// The scheme's name in the header.
-const SCHEME: &str = "Ferrozone ";
 /// Maximum number of proofs remembered per window. Only people and scripts call, so this is plenty.
 const NONCES_MAX: usize = 1 << 16;
 /// The longest time for which a proof of either kind may be valid: SigV4 allows 15 minutes each
@@ -74,47 +64,6 @@ impl std::fmt::Debug for Root {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Root({}, ***)", self.access_key)
     }
-}
-
-/// Returns the `Authorization` header of a call to the admin API. `challenge` is the node's answer
-/// at [`CHALLENGE_PATH`](crate::CHALLENGE_PATH).
-pub fn prove(
-    key: &ClusterKey,
-    challenge: &str,
-    method: &str,
-    path_and_query: &str,
-    body: &[u8],
-    now_ms: UnixMs,
-) -> HeaderValue {
-    let nonce: Nonce = wire::random::array();
-    let digest = body_digest(body);
-    // The challenge comes from the network, so it must not be able to add fields to the header.
-    let challenge = if is_challenge(challenge) { challenge } else { "" };
-    let time = now_ms.to_be_bytes();
-    let mac = key.mac(PURPOSE, &parts(method, path_and_query, &digest, &time, &nonce, challenge));
-    let text = format!(
-        "{SCHEME}cluster={},time={now_ms},nonce={},digest={},challenge={challenge},mac={}",
-        key.id,
-        hex::encode(nonce),
-        hex::encode(digest),
-        hex::encode(mac)
-    );
-    HeaderValue::try_from(text).expect("digits, letters and commas are legal")
-}
-
-fn is_challenge(text: &str) -> bool {
-    bytes_of::<16>(text).is_some()
-}
-
-fn parts<'a>(
-    method: &'a str,
-    path_and_query: &'a str,
-    digest: &'a [u8],
-    time: &'a [u8],
-    nonce: &'a [u8],
-    challenge: &'a str,
-) -> [&'a [u8]; 6] {
-    [method.as_bytes(), path_and_query.as_bytes(), digest, time, nonce, challenge.as_bytes()]
 }
 
 /// What the body must match for the proof to be valid.
@@ -226,7 +175,7 @@ impl Verifier {
         let mac: [u8; SECRET_BYTES] = bytes_of(field("mac")?).ok_or(malformed)?;
         let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
         let time = time_ms.to_be_bytes();
-        let proven = parts(head.method.as_str(), path, &digest, &time, &nonce, challenge);
+        let proven = signed_parts(head.method.as_str(), path, &digest, &time, &nonce, challenge);
         if !self.key.verify(PURPOSE, &proven, &mac) {
             return Err(ApiError::Unauthenticated(
                 "the proof is wrong: is the cluster key the same?",

@@ -2,53 +2,68 @@
 
 use std::collections::BTreeSet;
 
-use serde::Deserialize;
-use wire::clock::UnixMs;
+use admin_api::{
+    CloseContainer, DatanodeChanged, DecommissionDatanode, ForgetDatanode, GetContainer,
+    GetDatanode, GetDatanodeDamage, GetDatanodeLoss, KeyList, ListContainers, Loss, Page,
+    RaiseReplication, RecommissionDatanode, StartMaintenance,
+};
 use wire::ids::{ContainerId, DatanodeId, LocalId};
 use wire::operator::{
-    CloseContainer, ContainerDetails, DamageScope, DatanodeInfo, DatanodeWish, GetContainers,
-    GetRepair, GetScmOverview, ListContainerKeys, ListContainers, ListDatanodes, ListPipelines,
-    LivenessInfo, OperationalInfo, PAGE_MAX, RaiseReplication, ReplicaInfo, SetDatanode,
+    self, ContainerDetails, DamageScope, DatanodeInfo, DatanodeWish, GetContainers, GetRepair,
+    GetScmOverview, ListDatanodes, ListPipelines, LivenessInfo, OperationalInfo, PAGE_MAX, Raised,
+    ReplicaInfo, SetDatanode,
 };
 use wire::scm::ContainerState;
 
-use crate::api::{Answer, Call, Operators, json};
+use crate::api::{Operators, page_size};
 use crate::damage;
-use crate::error::ApiError;
-use crate::view::{Loss, Page};
+use crate::error::{ApiError, ApiResult};
+use crate::routes::Route;
 
 /// Maximum number of lost containers that are named.
 const LOSS_CONTAINERS_MAX: usize = 20;
 /// Maximum number of lost keys that are named.
 const LOSS_KEYS_MAX: usize = 20;
 
-pub(crate) async fn overview(operators: &Operators, _call: &Call) -> Answer {
-    json(operators.scm(GetScmOverview {}).await?)
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(Operators::scm::<GetScmOverview>),
+        Route::new(Operators::scm::<ListDatanodes>),
+        Route::new(Operators::scm::<ListPipelines>),
+        Route::new(Operators::scm::<GetRepair>),
+        Route::new(get_datanode),
+        Route::new(decommission),
+        Route::new(maintenance),
+        Route::new(recommission),
+        Route::new(forget),
+        Route::new(loss),
+        Route::new(damaged_keys),
+        Route::new(list_containers),
+        Route::new(get_container),
+        Route::new(close_container),
+        Route::new(raise),
+    ]
 }
 
-pub(crate) async fn list_datanodes(operators: &Operators, _call: &Call) -> Answer {
-    json(operators.scm(ListDatanodes {}).await?)
-}
-
-pub(crate) async fn get_datanode(operators: &Operators, call: &Call) -> Answer {
-    json(find(operators, call).await?)
+async fn get_datanode(operators: &Operators, request: GetDatanode) -> ApiResult<DatanodeInfo> {
+    find(operators, &request.id).await
 }
 
 /// Finds a datanode by its id, the beginning of its id, or the name of its node.
-async fn find(operators: &Operators, call: &Call) -> Result<DatanodeInfo, ApiError> {
-    find_among(operators, call, |_| true).await
+async fn find(operators: &Operators, text: &str) -> ApiResult<DatanodeInfo> {
+    find_among(operators, text, |_| true).await
 }
 
 /// Finds a datanode like `find`. If several have the name, takes the only one that is `meant`. This
 /// happens when a wiped machine registers again with its old name and a new id.
 async fn find_among(
     operators: &Operators,
-    call: &Call,
+    text: &str,
     meant: impl Fn(&DatanodeInfo) -> bool,
-) -> Result<DatanodeInfo, ApiError> {
+) -> ApiResult<DatanodeInfo> {
     /// Minimum length of the beginning of an id. Shorter text is probably a typing error.
     const ID_LETTERS_MIN: usize = 4;
-    let text: String = call.path("id")?;
+
     let all = operators.scm(ListDatanodes {}).await?;
     let of_name: Vec<&DatanodeInfo> = all.iter().filter(|datanode| datanode.node == text).collect();
     let by_id = |datanode: &&DatanodeInfo| {
@@ -72,45 +87,38 @@ async fn find_among(
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Wish {
-    #[serde(default)]
-    until_ms: Option<UnixMs>,
-    #[serde(default)]
-    force: bool,
-}
-
 async fn set(
     operators: &Operators,
-    call: &Call,
-    wish: impl FnOnce(&Wish) -> DatanodeWish,
-) -> Answer {
-    let body: Wish = call.body()?;
-    let datanode = find_among(operators, call, |datanode| !may_go(datanode)).await?.datanode.id;
-    wish_for(operators, datanode, wish(&body), body.force).await
-}
-
-async fn wish_for(
-    operators: &Operators,
-    datanode: DatanodeId,
+    id: &str,
     wish: DatanodeWish,
     force: bool,
-) -> Answer {
+) -> ApiResult<DatanodeChanged> {
+    let is_meant = |datanode: &DatanodeInfo| may_go(datanode) == (wish == DatanodeWish::Forget);
+    let datanode = find_among(operators, id, is_meant).await?.datanode.id;
     operators.scm(SetDatanode { datanode, wish, force }).await?;
-    json(serde_json::json!({ "datanode": datanode }))
+    Ok(DatanodeChanged { datanode })
 }
 
-pub(crate) async fn decommission(operators: &Operators, call: &Call) -> Answer {
-    set(operators, call, |_| DatanodeWish::Decommission).await
+async fn decommission(
+    operators: &Operators,
+    request: DecommissionDatanode,
+) -> ApiResult<DatanodeChanged> {
+    set(operators, &request.id, DatanodeWish::Decommission, request.force).await
 }
 
-pub(crate) async fn maintenance(operators: &Operators, call: &Call) -> Answer {
-    set(operators, call, |body| DatanodeWish::Maintenance { until_ms: body.until_ms }).await
+async fn maintenance(
+    operators: &Operators,
+    request: StartMaintenance,
+) -> ApiResult<DatanodeChanged> {
+    let wish = DatanodeWish::Maintenance { until_ms: request.until_ms };
+    set(operators, &request.id, wish, request.force).await
 }
 
-pub(crate) async fn recommission(operators: &Operators, call: &Call) -> Answer {
-    set(operators, call, |_| DatanodeWish::Recommission).await
+async fn recommission(
+    operators: &Operators,
+    request: RecommissionDatanode,
+) -> ApiResult<DatanodeChanged> {
+    set(operators, &request.id, DatanodeWish::Recommission, false).await
 }
 
 /// Returns whether a datanode could be forgotten.
@@ -119,20 +127,18 @@ fn may_go(datanode: &DatanodeInfo) -> bool {
         || datanode.operational == OperationalInfo::Decommissioned
 }
 
-pub(crate) async fn forget(operators: &Operators, call: &Call) -> Answer {
-    let body: Wish = call.body()?;
-    let datanode = find_among(operators, call, may_go).await?.datanode.id;
-    wish_for(operators, datanode, DatanodeWish::Forget, body.force).await
+async fn forget(operators: &Operators, request: ForgetDatanode) -> ApiResult<DatanodeChanged> {
+    set(operators, &request.id, DatanodeWish::Forget, request.force).await
 }
 
 /// Returns what would be lost with a datanode: containers without another readable replica, and
 /// some of their keys.
-pub(crate) async fn loss(operators: &Operators, call: &Call) -> Answer {
-    let datanode = find_among(operators, call, may_go).await?.datanode.id;
+async fn loss(operators: &Operators, request: GetDatanodeLoss) -> ApiResult<Loss> {
+    let datanode = find_among(operators, &request.id, may_go).await?.datanode.id;
     let mut loss = Loss { containers: 0, named: Vec::new(), keys: Vec::new(), more_keys: false };
     let mut after = ContainerId(0);
     loop {
-        let request = ListContainers {
+        let request = operator::ListContainers {
             after,
             max: PAGE_MAX,
             state: None,
@@ -151,21 +157,21 @@ pub(crate) async fn loss(operators: &Operators, call: &Call) -> Answer {
         }
         match page.last() {
             Some(last) if page.len() == PAGE_MAX as usize => after = last.container,
-            _ => return json(loss),
+            _ => return Ok(loss),
         }
     }
 }
 
 /// Returns the first keys whose damage keeps a datanode from leaving.
-pub(crate) async fn damaged_keys(operators: &Operators, call: &Call) -> Answer {
-    let datanode = find(operators, call).await?.datanode.id;
+async fn damaged_keys(operators: &Operators, request: GetDatanodeDamage) -> ApiResult<KeyList> {
+    let datanode = find(operators, &request.id).await?.datanode.id;
     let mut keys = damage::keys(operators, DamageScope::Needing(datanode), LOSS_KEYS_MAX).await?;
     keys.truncate(LOSS_KEYS_MAX);
-    json(keys)
+    Ok(keys)
 }
 
 /// Refuses a request for three replicas if the cluster has too few datanodes for them.
-pub(crate) async fn check_three_datanodes(operators: &Operators) -> Result<(), ApiError> {
+pub(crate) async fn check_three_datanodes(operators: &Operators) -> ApiResult<()> {
     let all = operators.scm(ListDatanodes {}).await?;
     let is_usable = |datanode: &&DatanodeInfo| {
         datanode.operational == OperationalInfo::InService
@@ -199,17 +205,13 @@ fn lies_only_there(container: &ContainerDetails, datanode: DatanodeId) -> bool {
         && !valid.any(|replica| replica.datanode != datanode && is_readable(replica))
 }
 
-async fn add_keys(
-    operators: &Operators,
-    container: ContainerId,
-    loss: &mut Loss,
-) -> Result<(), ApiError> {
+async fn add_keys(operators: &Operators, container: ContainerId, loss: &mut Loss) -> ApiResult<()> {
     let room = LOSS_KEYS_MAX.saturating_sub(loss.keys.len());
     if room == 0 {
         loss.more_keys = true;
         return Ok(());
     }
-    let request = ListContainerKeys { container, after: LocalId(0), max: PAGE_MAX };
+    let request = operator::ListContainerKeys { container, after: LocalId(0), max: PAGE_MAX };
     let keys = operators.om(request).await?;
     let named: BTreeSet<String> = keys
         .blocks
@@ -222,52 +224,34 @@ async fn add_keys(
     Ok(())
 }
 
-pub(crate) async fn list_containers(operators: &Operators, call: &Call) -> Answer {
-    let max = call.max()?;
-    let request = ListContainers {
-        after: call.query_as("after")?.unwrap_or(ContainerId(0)),
-        max,
-        state: call.query_as("state")?,
-        datanode: call.query_as::<DatanodeId>("datanode")?,
-        health: call.query_as("health")?,
-    };
+async fn list_containers(
+    operators: &Operators,
+    request: ListContainers,
+) -> ApiResult<Page<ContainerDetails>> {
+    let ListContainers { after, max, state, datanode, health } = request;
+    let (after, max) = (after.unwrap_or_default(), page_size(max));
+    let request = operator::ListContainers { after, max, state, datanode, health };
     let items = operators.scm(request).await?;
     let is_full = items.len() >= max as usize;
     let next = items.last().map(|last| last.container.0.to_string()).filter(|_| is_full);
-    json(Page { items, next })
+    Ok(Page { items, next })
 }
 
-pub(crate) async fn get_container(operators: &Operators, call: &Call) -> Answer {
-    let id = ContainerId(call.path("id")?);
+async fn get_container(
+    operators: &Operators,
+    request: GetContainer,
+) -> ApiResult<ContainerDetails> {
+    let id = request.id;
     let found = operators.scm(GetContainers { containers: vec![id] }).await?;
-    json(found.into_iter().next().ok_or_else(|| ApiError::NotFound(format!("container {id}")))?)
+    found.into_iter().next().ok_or_else(|| ApiError::NotFound(format!("container {id}")))
 }
 
-pub(crate) async fn close_container(operators: &Operators, call: &Call) -> Answer {
-    let container = ContainerId(call.path("id")?);
-    json(operators.scm(CloseContainer { container }).await?)
+async fn close_container(operators: &Operators, request: CloseContainer) -> ApiResult<()> {
+    operators.scm(operator::CloseContainer { container: request.id }).await
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Raise {
-    #[serde(default)]
-    after: ContainerId,
-    #[serde(default)]
-    max: Option<u32>,
-}
-
-pub(crate) async fn raise(operators: &Operators, call: &Call) -> Answer {
-    let body: Raise = call.body()?;
-    let max = body.max.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
+async fn raise(operators: &Operators, request: RaiseReplication) -> ApiResult<Raised> {
+    let max = request.max.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
     check_three_datanodes(operators).await?;
-    json(operators.scm(RaiseReplication { after: body.after, max }).await?)
-}
-
-pub(crate) async fn list_pipelines(operators: &Operators, _call: &Call) -> Answer {
-    json(operators.scm(ListPipelines {}).await?)
-}
-
-pub(crate) async fn repair(operators: &Operators, _call: &Call) -> Answer {
-    json(operators.scm(GetRepair {}).await?)
+    operators.scm(operator::RaiseReplication { after: request.after, max }).await
 }

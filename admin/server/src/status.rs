@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use admin_api::{ClusterStatus, Damage, GetStatus, KeyRef, Problem, Service, Severity};
 use futures_util::future::join;
 use futures_util::join;
 use tokio::time::timeout;
@@ -19,11 +20,11 @@ use wire::operator::{
 };
 use wire::scm::DiskReport;
 
-use crate::api::{Answer, Call, Operators, json};
+use crate::api::Operators;
 use crate::damage;
-use crate::error::ApiError;
-use crate::group::{self, Group};
-use crate::view::{ClusterStatus, Damage, KeyRef, Problem, Severity};
+use crate::error::{ApiError, ApiResult};
+use crate::group;
+use crate::routes::Route;
 
 /// A service that has not answered after this long is reported as silent. Elections take one to two
 /// seconds.
@@ -39,9 +40,13 @@ const KEY_TABLE: &str = "key";
 /// Where writes are refused, disks that are fuller than this are named as the reason.
 const DISK_FULL_PERCENT: u64 = 90;
 
-pub(crate) async fn get(operators: &Operators, _call: &Call) -> Answer {
-    let om_group = patient(group::info(operators, Group::Om));
-    let scm_group = patient(group::info(operators, Group::Scm));
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::new(get)]
+}
+
+async fn get(operators: &Operators, _: GetStatus) -> ApiResult<ClusterStatus> {
+    let om_group = patient(group::info(operators, Service::Om));
+    let scm_group = patient(group::info(operators, Service::Scm));
     let om = patient(operators.om(GetOmOverview {}));
     let scm = patient(operators.scm(GetScmOverview {}));
     let datanodes = patient(operators.scm(ListDatanodes {}));
@@ -76,7 +81,7 @@ pub(crate) async fn get(operators: &Operators, _call: &Call) -> Answer {
         repair: repair.ok(),
         damage: damage.ok(),
     };
-    json(judged(status, clock::now_ms(), operators.disk_full_percent))
+    Ok(judged(status, clock::now_ms(), operators.disk_full_percent))
 }
 
 async fn patient<T>(call: impl Future<Output = Result<T, ApiError>>) -> Result<T, String> {

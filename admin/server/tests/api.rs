@@ -3,11 +3,11 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use admin::{
-    BackupStream, Backups, CHALLENGE_PATH, Gateways, Operators, ROUTES, Root, api_router, prove,
-};
+use admin::{BackupStream, Backups, Gateways, Operators, Root, api_router};
+use admin_api::signature::{CHALLENGE_PATH, sign};
 use async_trait::async_trait;
 use axum::Router;
 use axum::body::Body;
@@ -456,7 +456,7 @@ impl Api {
 
     fn signed(&self, method: &str, path: &str, body: &str, now_ms: u64) -> Request<Body> {
         let mut request = Self::request(method, path, body);
-        let proof = prove(&self.key, &self.challenge, method, path, body.as_bytes(), now_ms);
+        let proof = sign(&self.key, &self.challenge, method, path, body.as_bytes(), now_ms);
         request.headers_mut().insert("authorization", proof);
         request
     }
@@ -664,9 +664,17 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
 
 #[tokio::test]
 async fn every_route_answers_whoever_proves_the_cluster_key() {
-    let listed: Vec<(&str, &str)> = ROUTES.iter().map(|route| (route.method, route.path)).collect();
-    let tried: Vec<(&str, &str)> = CALLS.iter().map(|call| (call.0, call.1)).collect();
+    let (_, document) = api().call("GET", "/api/v1/openapi", "").await;
+    let mut listed = BTreeSet::new();
+    for (path, operations) in document["paths"].as_object().unwrap() {
+        let methods = operations.as_object().unwrap().keys();
+        listed.extend(methods.map(|method| (method.to_uppercase(), path.as_str())));
+    }
+    // These two do not answer JSON and have their own tests.
+    listed.retain(|(_, path)| ![CHALLENGE_PATH, "/api/v1/groups/{group}/backup"].contains(path));
+    let tried: BTreeSet<_> = CALLS.iter().map(|call| (call.0.to_owned(), call.1)).collect();
     assert_eq!(listed, tried, "every route is called");
+
     for (method, _, path, body, asked) in CALLS {
         let api = api();
         let (status, answer) = api.call(method, path, body).await;
@@ -715,7 +723,7 @@ async fn every_route_refuses_other_proofs_and_calls_nothing() {
             |key: &ClusterKey, method: &str, path_signed: &str, body_signed: &str, at_ms| {
                 let mut request = Api::request(method, path, body);
                 let proof =
-                    prove(key, &api.challenge, method, path_signed, body_signed.as_bytes(), at_ms);
+                    sign(key, &api.challenge, method, path_signed, body_signed.as_bytes(), at_ms);
                 request.headers_mut().insert("authorization", proof);
                 request
             };
@@ -728,7 +736,7 @@ async fn every_route_refuses_other_proofs_and_calls_nothing() {
         let other = ClusterKey::new(ClusterId(Uuid::from_u128(2)), [7; 32]);
         let other_method = {
             let mut request = Api::request(method, path, body);
-            let proof = prove(&api.key, &api.challenge, "PATCH", path, body.as_bytes(), now_ms);
+            let proof = sign(&api.key, &api.challenge, "PATCH", path, body.as_bytes(), now_ms);
             request.headers_mut().insert("authorization", proof);
             request
         };
@@ -756,7 +764,7 @@ async fn every_route_refuses_other_proofs_and_calls_nothing() {
 async fn replayed_call_has_no_effect() {
     let api = api();
     let (method, path) = ("POST", "/api/v1/containers/1/close");
-    let proof = prove(&api.key, &api.challenge, method, path, b"", clock::now_ms());
+    let proof = sign(&api.key, &api.challenge, method, path, b"", clock::now_ms());
     let request = || {
         let mut request = Api::request(method, path, "");
         request.headers_mut().insert("authorization", proof.clone());
@@ -797,7 +805,7 @@ async fn replayed_call_of_root_is_known_however_its_header_is_written() {
 
 /// Returns copies of a call that was sent to one node, as an eavesdropper could replay them.
 fn captured(api: &Api, method: &str, path: &str) -> impl Fn() -> Request<Body> {
-    let proof = prove(&api.key, &api.challenge, method, path, b"", clock::now_ms());
+    let proof = sign(&api.key, &api.challenge, method, path, b"", clock::now_ms());
     let (method, path) = (method.to_owned(), path.to_owned());
     move || {
         let mut request = Api::request(&method, &path, "");
@@ -944,7 +952,7 @@ async fn every_gateway_is_asked() {
 async fn activity_names_the_gateways_that_do_not_answer() {
     let api = cluster(&["g1:1", "silent:1", "g2:1"]);
     let (_, answer) = api.call("GET", "/api/v1/requests?text=key", "").await;
-    let found: admin::view::Requests = serde_json::from_value(answer).unwrap();
+    let found: admin_api::Requests = serde_json::from_value(answer).unwrap();
     let names: Vec<(&str, Option<&str>)> = found
         .requests
         .iter()
@@ -953,7 +961,7 @@ async fn activity_names_the_gateways_that_do_not_answer() {
     assert_eq!(names, [("g1:1", Some("key")), ("g2:1", Some("key"))]);
     assert!(found.silent[0].starts_with("silent:1: "), "{:?}", found.silent);
     let (_, answer) = api.call("GET", "/api/v1/activity?gateway=g2:1", "").await;
-    let found: admin::view::Activity = serde_json::from_value(answer).unwrap();
+    let found: admin_api::Activity = serde_json::from_value(answer).unwrap();
     assert_eq!((found.gateways.len(), found.silent.len(), found.period_ms), (1, 0, 10_000));
 }
 
@@ -961,7 +969,7 @@ async fn activity_names_the_gateways_that_do_not_answer() {
 async fn key_is_found_down_to_its_disks() {
     let api = api();
     let (_, answer) = api.call("GET", "/api/v1/where?bucket=abc&key=17", "").await;
-    let found: admin::view::KeyLocation = serde_json::from_value(answer).unwrap();
+    let found: admin_api::KeyLocation = serde_json::from_value(answer).unwrap();
     assert_eq!((found.size, found.etag.len(), found.next_from), (20, 32, None));
     let [first, second] = found.blocks.as_slice() else { panic!("two blocks") };
     assert_eq!((first.start, second.start), (0, 10));
@@ -978,7 +986,7 @@ async fn key_is_found_down_to_its_disks() {
 async fn status_says_the_worst_first() {
     let api = api();
     let status =
-        |answer: Value| serde_json::from_value::<admin::view::ClusterStatus>(answer).unwrap();
+        |answer: Value| serde_json::from_value::<admin_api::ClusterStatus>(answer).unwrap();
     let found = status(api.call("GET", "/api/v1/status", "").await.1);
     let words: Vec<&str> = found.problems.iter().map(|problem| problem.what.as_str()).collect();
     assert_eq!(words[0], "1 container cannot be read: no whole replica is reachable");

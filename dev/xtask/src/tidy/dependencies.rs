@@ -25,7 +25,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("datanode", &["wire", "platform", "client"]),
     ("md5-lanes", &[]),
     ("gateway", &["wire", "platform", "client", "auth", "md5-lanes"]),
-    ("admin", &["wire", "platform", "client", "auth"]),
+    ("admin-api", &["wire", "http-client"]),
+    ("admin", &["wire", "platform", "client", "auth", "admin-api"]),
     ("web-console", &["wire", "client"]),
     ("s3-client", &["wire", "http-client"]),
     (

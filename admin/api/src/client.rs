@@ -1,0 +1,239 @@
+//! The typed client of the admin API.
+//!
+//! Each call first asks for the node's challenge and then sends the signed request. Nothing is
+//! retried. Every failure is a [`Refusal`]: the node's own, or one with the code `unreachable`,
+//! `unavailable`, `outcome_unknown`, `bad_request` or `bad_response`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{Method, Request, StatusCode};
+use http_client::{ClientTls, Config, Error, Response, full};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Map, Value};
+use tokio::time::timeout;
+use wire::clock;
+use wire::cluster_key::ClusterKey;
+use wire::ids::ClusterId;
+
+use crate::endpoint::{ByteStream, Endpoint, Refusal, has_body};
+use crate::signature::{CHALLENGE_PATH, sign};
+
+/// Maximum size of a response in bytes. A page of a thousand containers takes about a MiB.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of the node's challenge in bytes. A real one has 32 digits.
+const CHALLENGE_BYTES_MAX: usize = 1 << 10;
+/// How long a node may be silent in a call. A change of membership waits for replicas to catch up.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait for a connection and the node's challenge. A connection alone says nothing,
+/// because the kernel accepts connections even for a stopped process.
+const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A client of one node's admin API.
+pub struct Client {
+    http: http_client::Client,
+    key: ClusterKey,
+}
+
+impl Client {
+    /// Creates a client that signs with `key`. An `https` address needs `tls`.
+    pub fn new(
+        address: http_client::Endpoint,
+        tls: Option<Arc<dyn ClientTls>>,
+        key: ClusterKey,
+    ) -> Self {
+        let config = Config { tls, response_timeout: RESPONSE_TIMEOUT, ..Config::default() };
+        Self { http: http_client::Client::new(address, config), key }
+    }
+
+    /// Returns the id of the cluster whose key is used.
+    pub fn cluster(&self) -> ClusterId {
+        self.key.id
+    }
+
+    /// Calls an endpoint.
+    pub async fn call<E: Endpoint>(&self, request: E) -> Result<E::Response, Refusal> {
+        let request = EncodedRequest::new(E::ROUTE, serde_json::to_value(request));
+        serde_json::from_value(self.exchange(request).await?).map_err(other_version)
+    }
+
+    /// Returns the JSON at any path, which may have a query.
+    pub async fn get_json(&self, target: String) -> Result<Value, Refusal> {
+        self.exchange(EncodedRequest { method: Method::GET, target, body: String::new() }).await
+    }
+
+    /// Calls an endpoint that responds with bytes, and passes each piece to `write`.
+    pub async fn download<E: Endpoint<Response = ByteStream>, F: From<Refusal>>(
+        &self,
+        request: E,
+        mut write: impl FnMut(&[u8]) -> Result<(), F>,
+    ) -> Result<(), F> {
+        // A download changes nothing, so it can be repeated after a timeout.
+        let repeatable = |refusal: Refusal| match refusal.code.as_str() {
+            "outcome_unknown" => Refusal::new("unavailable", refusal.message),
+            _ => refusal,
+        };
+        let broken = |error| repeatable(self.broken(error));
+
+        let request = EncodedRequest::new(E::ROUTE, serde_json::to_value(request));
+        let mut response = self.send(request).await.map_err(repeatable)?;
+        while let Some(piece) = response.chunk().await.map_err(broken)? {
+            write(&piece)?;
+        }
+        Ok(())
+    }
+
+    async fn exchange(&self, request: EncodedRequest) -> Result<Value, Refusal> {
+        self.read_json(self.send(request).await?).await
+    }
+
+    /// Signs and sends a request. Returns the response if its status is a success.
+    async fn send(&self, request: EncodedRequest) -> Result<Response, Refusal> {
+        let silent =
+            |_| self.unreachable(&format!("it was silent for {} s", CHALLENGE_TIMEOUT.as_secs()));
+        let challenge = timeout(CHALLENGE_TIMEOUT, self.challenge()).await.map_err(silent)??;
+
+        let EncodedRequest { method, target, body } = request;
+        let signature =
+            sign(&self.key, &challenge, method.as_str(), &target, body.as_bytes(), clock::now_ms());
+        let request = Request::builder()
+            .method(method)
+            .uri(&target)
+            .header(CONTENT_TYPE, "application/json")
+            .header(AUTHORIZATION, signature)
+            .body(full(body))
+            .map_err(|error| {
+                Refusal::new("bad_request", format!("{target} is no path: {error}"))
+            })?;
+
+        let response = self.http.send(request).await.map_err(|error| match error {
+            Error::Timeout(_) => self.broken(error),
+            _ => self.unreachable(&error.reason()),
+        })?;
+        if response.head.status.is_success() {
+            return Ok(response);
+        }
+        Err(serde_json::from_value(self.read_json(response).await?).unwrap_or_else(other_version))
+    }
+
+    async fn challenge(&self) -> Result<String, Refusal> {
+        let unreachable = |error: Error| self.unreachable(&error.reason());
+        let request = Request::get(CHALLENGE_PATH).body(full("")).expect("the path is valid");
+        let response = self.http.send(request).await.map_err(unreachable)?;
+
+        let status = response.head.status;
+        let body = response.collect(CHALLENGE_BYTES_MAX).await.map_err(unreachable)?;
+        let challenge = String::from_utf8(body.into()).ok().filter(|_| status.is_success());
+        challenge.ok_or_else(|| self.wrong_port(status))
+    }
+
+    async fn read_json(&self, response: Response) -> Result<Value, Refusal> {
+        let status = response.head.status;
+        let body =
+            response.collect(RESPONSE_BYTES_MAX).await.map_err(|error| self.broken(error))?;
+        serde_json::from_slice(&body).map_err(|_| self.wrong_port(status))
+    }
+
+    fn broken(&self, error: Error) -> Refusal {
+        let address = self.http.endpoint();
+        match error {
+            Error::Timeout(limit) => Refusal::new(
+                "outcome_unknown",
+                format!("{address} did not answer within {} s", limit.as_secs()),
+            ),
+            _ => Refusal::new(
+                "bad_response",
+                format!("the answer of {address} broke off: {}", error.reason()),
+            ),
+        }
+    }
+
+    fn unreachable(&self, reason: &str) -> Refusal {
+        let message = format!(
+            "no answer from {}: {reason}; is the node up, and is this its operators' port \
+             (admin.address)?",
+            self.http.endpoint()
+        );
+        Refusal::new("unreachable", message)
+    }
+
+    fn wrong_port(&self, status: StatusCode) -> Refusal {
+        let message = format!(
+            "{} answered {status}, not as the admin API does: is it the operators' port of a node \
+             whose node.roles has admin, and has it started?",
+            self.http.endpoint()
+        );
+        Refusal::new("unreachable", message)
+    }
+}
+
+fn other_version(error: serde_json::Error) -> Refusal {
+    let message = format!("the node answers in another form: are both of one version?: {error}");
+    Refusal::new("bad_response", message)
+}
+
+/// A request whose fields are distributed over the path, the query and the body.
+struct EncodedRequest {
+    method: Method,
+    /// The path with the query.
+    target: String,
+    body: String,
+}
+
+impl EncodedRequest {
+    fn new((method, path): (Method, &str), fields: serde_json::Result<Value>) -> Self {
+        let Ok(Value::Object(fields)) = fields else {
+            panic!("{path} needs a struct as its request")
+        };
+
+        let (mut target, mut body) = (path.to_owned(), Map::new());
+        for (name, value) in fields {
+            let variable = format!("{{{name}}}");
+            if path.contains(&variable) {
+                target = target.replace(&variable, &escape(&value));
+            } else if has_body(&method) {
+                body.insert(name, value);
+            } else if !value.is_null() {
+                let separator = if target.contains('?') { '&' } else { '?' };
+                target += &format!("{separator}{name}={}", escape(&value));
+            }
+        }
+
+        let body = if body.is_empty() { String::new() } else { Value::from(body).to_string() };
+        Self { method, target, body }
+    }
+}
+
+/// Escapes a part of a path or a value in a query, so that it cannot change the rest.
+fn escape(value: &Value) -> String {
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    utf8_percent_encode(&text, NON_ALPHANUMERIC).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ForgetDatanode, ListVolumes, RemoveMember, Service};
+
+    fn encode<E: Endpoint>(request: E) -> String {
+        let request = EncodedRequest::new(E::ROUTE, serde_json::to_value(request));
+        format!("{} {} {}", request.method, request.target, request.body)
+    }
+
+    #[test]
+    fn fields_are_escaped_and_sent_in_path_query_or_body() {
+        assert_eq!(
+            encode(ForgetDatanode { id: "../scm?x=1".to_owned(), force: true }),
+            r#"POST /api/v1/datanodes/%2E%2E%2Fscm%3Fx%3D1/forget {"force":true}"#
+        );
+        assert_eq!(
+            encode(ListVolumes { owner: None, after: Some("a b&c".to_owned()), max: Some(5) }),
+            "GET /api/v1/volumes?after=a%20b%26c&max=5 "
+        );
+        assert_eq!(
+            encode(RemoveMember { group: Service::Om, raft_id: 4, force: false }),
+            "DELETE /api/v1/groups/om/members/4?force=false "
+        );
+    }
+}

@@ -1,0 +1,73 @@
+//! The trait that declares an endpoint, and the types that all topics share.
+
+use http::Method;
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+/// A request to the admin API.
+///
+/// The type is a struct with named fields. Those that the path names in braces are sent in the
+/// path. The others form the JSON body of a `POST` or `PUT`, or else the query. Its doc comments
+/// become the descriptions in the OpenAPI document.
+pub trait Endpoint: Serialize + DeserializeOwned + JsonSchema + 'static {
+    /// The method and the path.
+    const ROUTE: (Method, &str);
+    /// The body of a successful response.
+    type Response: Serialize + DeserializeOwned + JsonSchema;
+}
+
+/// Returns whether requests with this method send their fields in the body instead of the query.
+pub fn has_body(method: &Method) -> bool {
+    matches!(*method, Method::POST | Method::PUT)
+}
+
+/// Marks a response that is a stream of bytes instead of JSON. See [`crate::Client::download`].
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub enum ByteStream {}
+
+/// A page of a list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "{T}Page")]
+pub struct Page<T> {
+    /// Its entries, in order.
+    pub items: Vec<T>,
+    /// The value of `after` for the next page. `None` at the end.
+    pub next: Option<String>,
+}
+
+/// The reason why a call was refused or failed. It is the body of every error response.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
+#[error("{message}")]
+pub struct Refusal {
+    /// The code for programs, such as `not_found` or `conflict`. It never changes.
+    pub code: String,
+    /// The message for people.
+    pub message: String,
+}
+
+impl Refusal {
+    /// Creates a refusal.
+    pub fn new(code: &str, message: impl Into<String>) -> Self {
+        Self { code: code.to_owned(), message: message.into() }
+    }
+
+    /// Creates the refusal of a call that the current state does not allow.
+    pub fn conflict(message: impl Into<String>) -> Self {
+        Self::new("conflict", message)
+    }
+
+    /// Returns whether the current state did not allow the call.
+    pub fn is_conflict(&self) -> bool {
+        self.code == "conflict"
+    }
+}
+
+/// Returns the OpenAPI document of this API.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct GetOpenApi {}
+
+impl Endpoint for GetOpenApi {
+    const ROUTE: (Method, &str) = (Method::GET, "/api/v1/openapi");
+    type Response = serde_json::Value;
+}

@@ -1,0 +1,114 @@
+//! Endpoints for the Raft groups of OM and SCM: members, leaders and backups.
+
+use http::Method;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use wire::group::{GroupInfo, Member};
+
+use crate::{ByteStream, Endpoint};
+
+/// A service that is replicated by a Raft group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Service {
+    /// The Ozone Manager.
+    Om,
+    /// The Storage Container Manager.
+    Scm,
+}
+
+impl Service {
+    /// Returns the name that paths and people use.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Om => "om",
+            Self::Scm => "scm",
+        }
+    }
+}
+
+/// Returns the state and the members of a group.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct GetGroup {
+    /// The group.
+    pub group: Service,
+}
+
+impl Endpoint for GetGroup {
+    const ROUTE: (Method, &str) = (Method::GET, "/api/v1/groups/{group}");
+    type Response = GroupInfo;
+}
+
+/// Adds a learner to a group.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct AddMember {
+    /// The group.
+    pub group: Service,
+    /// The new replica.
+    #[serde(flatten)]
+    pub member: Member,
+}
+
+impl Endpoint for AddMember {
+    const ROUTE: (Method, &str) = (Method::POST, "/api/v1/groups/{group}/members");
+    type Response = GroupInfo;
+}
+
+/// Makes a learner a voter.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct PromoteMember {
+    /// The group.
+    pub group: Service,
+    /// The learner.
+    pub raft_id: u64,
+}
+
+impl Endpoint for PromoteMember {
+    const ROUTE: (Method, &str) =
+        (Method::POST, "/api/v1/groups/{group}/members/{raft_id}/promote");
+    type Response = GroupInfo;
+}
+
+/// Removes a member from a group.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct RemoveMember {
+    /// The group.
+    pub group: Service,
+    /// The member.
+    pub raft_id: u64,
+    /// Goes on even if the rest survives fewer failures or has no active majority.
+    #[serde(default)]
+    pub force: bool,
+}
+
+impl Endpoint for RemoveMember {
+    const ROUTE: (Method, &str) = (Method::DELETE, "/api/v1/groups/{group}/members/{raft_id}");
+    type Response = GroupInfo;
+}
+
+/// Makes another voter the leader.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TransferLeadership {
+    /// The group.
+    pub group: Service,
+    /// The new leader. The default is the voter with the most complete log.
+    pub raft_id: Option<u64>,
+}
+
+impl Endpoint for TransferLeadership {
+    const ROUTE: (Method, &str) = (Method::POST, "/api/v1/groups/{group}/transfer");
+    type Response = GroupInfo;
+}
+
+/// Streams a backup of a group's metadata from the replica on this node.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct GetBackup {
+    /// The group.
+    pub group: Service,
+}
+
+impl Endpoint for GetBackup {
+    const ROUTE: (Method, &str) = (Method::GET, "/api/v1/groups/{group}/backup");
+    type Response = ByteStream;
+}

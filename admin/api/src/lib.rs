@@ -1,0 +1,26 @@
+//! The admin API's endpoints, the signature of its requests, and its client.
+//!
+//! Each endpoint is a request type that implements [`Endpoint`]. The server's routes, the
+//! [`Client`], the OpenAPI document and the console's TypeScript types all follow from it. A call
+//! of `wire` is its own endpoint if the API passes it on unchanged.
+//!
+//! Not here: the handlers and the check of signatures (the crate `admin`).
+
+mod client;
+mod endpoint;
+mod gateway;
+mod group;
+mod namespace;
+mod om;
+mod scm;
+pub mod signature;
+mod status;
+
+pub use client::Client;
+pub use endpoint::*;
+pub use gateway::*;
+pub use group::*;
+pub use namespace::*;
+pub use om::*;
+pub use scm::*;
+pub use status::*;

@@ -1,0 +1,137 @@
+//! Endpoints for the cluster's problems and for damaged data.
+
+use std::fmt;
+
+use http::Method;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use wire::group::GroupInfo;
+use wire::operator::{
+    DamagedKeyDeleted, DamagedRows, DatanodeInfo, DeleteDamagedKey, OmOverview, RepairInfo,
+    ScmOverview,
+};
+
+use crate::Endpoint;
+
+/// Returns the cluster's problems and a summary of its state.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct GetStatus {}
+
+impl Endpoint for GetStatus {
+    const ROUTE: (Method, &str) = (Method::GET, "/api/v1/status");
+    type Response = ClusterStatus;
+}
+
+/// Lists keys that cannot be read or are at risk, and damaged rows of OM.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct GetDamage {}
+
+impl Endpoint for GetDamage {
+    const ROUTE: (Method, &str) = (Method::GET, "/api/v1/damage");
+    type Response = Damage;
+}
+
+impl Endpoint for DeleteDamagedKey {
+    const ROUTE: (Method, &str) = (Method::POST, "/api/v1/damage/delete-key");
+    type Response = DamagedKeyDeleted;
+}
+
+/// How serious a problem is.
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Severity {
+    /// Data cannot be read or written now.
+    Critical,
+    /// Nothing is lost, but one more failure could do harm.
+    Warning,
+}
+
+/// A problem of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Problem {
+    /// How serious it is.
+    pub severity: Severity,
+    /// What is wrong.
+    pub what: String,
+    /// What to do.
+    pub action: String,
+}
+
+/// The cluster at a glance. A part that did not answer is missing here and listed among the
+/// problems.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ClusterStatus {
+    /// Problems, the worst first. Empty if there are none.
+    pub problems: Vec<Problem>,
+    /// OM's Raft group.
+    pub om_group: Option<GroupInfo>,
+    /// SCM's Raft group.
+    pub scm_group: Option<GroupInfo>,
+    /// OM.
+    pub om: Option<OmOverview>,
+    /// SCM.
+    pub scm: Option<ScmOverview>,
+    /// Datanodes.
+    pub datanodes: Vec<DatanodeInfo>,
+    /// The replication manager.
+    pub repair: Option<RepairInfo>,
+    /// The first keys and rows that are damaged beyond repair. `/api/v1/damage` names all.
+    #[serde(default)]
+    pub damage: Option<Damage>,
+}
+
+/// What is known to be damaged.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Damage {
+    /// Keys with data that no datanode can provide, in order.
+    pub unreadable_keys: Vec<KeyRef>,
+    /// Whether there are more such keys.
+    pub has_more_keys: bool,
+    /// Damaged rows of OM.
+    pub rows: DamagedRows,
+    /// Keys that can be read, but whose data is damaged or missing on some of their datanodes.
+    #[serde(default)]
+    pub at_risk: KeyList,
+}
+
+/// The first keys of a list.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KeyList {
+    /// The keys, in order.
+    pub keys: Vec<KeyRef>,
+    /// Whether there are more.
+    pub has_more: bool,
+}
+
+impl KeyList {
+    /// Keeps at most `max` keys.
+    pub fn truncate(&mut self, max: usize) {
+        self.has_more |= self.keys.len() > max;
+        self.keys.truncate(max);
+    }
+}
+
+impl fmt::Display for KeyList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<String> = self.keys.iter().map(KeyRef::to_string).collect();
+        write!(f, "{}{}", names.join(", "), if self.has_more { " ..." } else { "" })
+    }
+}
+
+/// A key by its names, as far as they are known.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+pub struct KeyRef {
+    /// `BUCKET`, or `VOLUME/BUCKET` outside volume `s3v`.
+    pub bucket: Option<String>,
+    /// The key.
+    pub key: Option<String>,
+}
+
+impl fmt::Display for KeyRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [bucket, key] = [&self.bucket, &self.key].map(|name| name.as_deref().unwrap_or("?"));
+        write!(f, "{bucket}/{key}")
+    }
+}

@@ -1,7 +1,8 @@
 // What is going on: the numbers of the last day, and the latest requests as they are answered.
 
 import { useEffect, useState } from "preact/hooks";
-import { Charts, type History, charts, duration, isYoung, useHistory } from "./charts";
+import type { Activity as History, GatewayRequest, Requests } from "./admin-api";
+import { Charts, charts, duration, isYoung, useHistory } from "./charts";
 import { count, exact } from "./format";
 import { Name, Problem, Size } from "./parts";
 import { type Place, address } from "./place";
@@ -9,26 +10,6 @@ import { useFresh } from "./status";
 
 const REFRESH_MS = 2000;
 const SHOWN_MAX = 200;
-
-type Request = {
-  gateway: string;
-  request_id: string;
-  answered_ms: number;
-  took_us: number;
-  method: string;
-  operation: string | null;
-  bucket: string | null;
-  key: string | null;
-  status: number;
-  error: string | null;
-  why: string | null;
-  bytes_in: number;
-  bytes_out: number;
-  user: string | null;
-  access_key: string | null;
-  address: string | null;
-};
-type Requests = { silent: string[]; requests: Request[] };
 
 export function Activity({ place }: { place: Place }) {
   const hour = useHistory("hour");
@@ -168,7 +149,15 @@ function Latest({ place }: { place: Place }) {
   );
 }
 
-function Row({ request, isOpen, place }: { request: Request; isOpen: boolean; place: Place }) {
+function Row({
+  request,
+  isOpen,
+  place,
+}: {
+  request: GatewayRequest;
+  isOpen: boolean;
+  place: Place;
+}) {
   const { request_id, answered_ms, status, error, method, operation, bucket, key } = request;
   const time = exact(new Date(answered_ms));
   return (
@@ -214,7 +203,7 @@ function Details({
   access_key,
   address: client,
   gateway,
-}: Request) {
+}: GatewayRequest) {
   return (
     <dl>
       {why && <dt>Refused because</dt>}

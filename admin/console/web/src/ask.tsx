@@ -2,13 +2,12 @@
 // same as `ferrozone admin access`.
 
 import { useEffect, useState } from "preact/hooks";
+import type { AccessDecision, CheckAccess, RefusedRequest } from "./admin-api";
 import { admin } from "./api";
 import { BUCKET_ACTIONS, OBJECT_ACTIONS } from "./actions";
 import { Name, Problem, Time } from "./parts";
 import { type Place, address, go } from "./place";
 import { Field, text } from "./setting";
-
-type Decision = { is_allowed: boolean; why: string };
 
 /** Begins with a capital letter and ends with a full stop. */
 function sentence(words: string): string {
@@ -16,22 +15,22 @@ function sentence(words: string): string {
 }
 
 export function WhoCan({ bucket = "" }: { bucket?: string }) {
-  const [answer, setAnswer] = useState<Decision>();
+  const [answer, setAnswer] = useState<AccessDecision>();
   const [problem, setProblem] = useState<unknown>();
   const ask = async (event: SubmitEvent) => {
     event.preventDefault();
     const fields = new FormData(event.currentTarget as HTMLFormElement);
     const given = (name: string) => text(fields, name) || null;
-    const question = {
+    const question: CheckAccess = {
       user: given("user"),
-      action: given("action"),
+      action: text(fields, "action"),
       bucket: given("bucket"),
       key: given("key"),
       address: given("address"),
       is_insecure: fields.has("insecure"),
     };
     try {
-      setAnswer(await admin<Decision>("/api/v1/access/check", question));
+      setAnswer(await admin<AccessDecision>("/api/v1/access/check", question));
       setProblem(undefined);
     } catch (error) {
       setAnswer(undefined);
@@ -87,24 +86,15 @@ export function WhoCan({ bucket = "" }: { bucket?: string }) {
   );
 }
 
-type Refusal = {
-  why: string;
-  operation?: string;
-  user?: string;
-  user_id?: string;
-  address?: string;
-  refused_ms: number;
-};
-
 export function WhyRefused({ place }: { place: Place }) {
-  const [refusal, setRefusal] = useState<Refusal>();
+  const [refusal, setRefusal] = useState<RefusedRequest>();
   const [problem, setProblem] = useState<unknown>();
   const id = place.request;
   useEffect(() => {
     setRefusal(undefined);
     setProblem(undefined);
     if (id)
-      admin<Refusal>(`/api/v1/access/refusals/${encodeURIComponent(id)}`).then(
+      admin<RefusedRequest>(`/api/v1/access/refusals/${encodeURIComponent(id)}`).then(
         setRefusal,
         setProblem,
       );

@@ -1,6 +1,7 @@
 // A bucket: what it holds, its settings, and how other programs use it.
 
 import { useState } from "preact/hooks";
+import type { NamespaceBucket } from "./admin-api";
 import { AccessLog } from "./access-log";
 import { type Account, admin, listVersions, s3, target } from "./api";
 import { CLIENTS } from "./clients";
@@ -18,7 +19,6 @@ import {
   OtherSites,
   Tags,
   UnfinishedUploads,
-  type Usage,
   Versions,
   Website,
 } from "./settings";
@@ -29,7 +29,7 @@ export function Bucket({ place, user }: { place: Place; user: Account }) {
   const [problem, setProblem] = useState<unknown>();
   const [isDoomed, setDoomed] = useState(false);
   // Only operators may ask. Others do without it.
-  const loaded = useLoaded(() => admin<Usage>(`/api/v1/volumes/s3v/buckets/${bucket}`));
+  const loaded = useLoaded(() => admin<NamespaceBucket>(`/api/v1/volumes/s3v/buckets/${bucket}`));
   const usage = loaded.value;
   const ask = async () => {
     try {
@@ -123,7 +123,7 @@ function WhoMay({ bucket }: { bucket: string }) {
   );
 }
 
-function Holds({ usage: { keys, used_bytes, hidden } }: { usage: Usage }) {
+function Holds({ usage: { keys, used_bytes, hidden } }: { usage: NamespaceBucket }) {
   if (keys + hidden.noncurrent + hidden.delete_markers === 0)
     return <p class="verdict">Holds nothing yet.</p>;
   return (

@@ -1,43 +1,26 @@
 // What the gateways did over time, and small charts of it that share one time axis.
 
 import { useState } from "preact/hooks";
+import type { Activity, ActivityPeriod } from "./admin-api";
 import { exact, size } from "./format";
 import { useFresh } from "./status";
-
-type Latency = { requests: number; p50_us: number; p99_us: number };
-type Period = {
-  start_ms: number;
-  requests: number;
-  client_errors: number;
-  server_errors: number;
-  bytes_in: number;
-  bytes_out: number;
-  used_bytes: number | null;
-  capacity_bytes: number | null;
-  latency: { [kind: string]: Latency | undefined };
-};
-export type History = {
-  now_ms: number;
-  since_ms: number;
-  period_ms: number;
-  gateways: { name: string; since_ms: number }[];
-  silent: string[];
-  total: Period;
-  periods: Period[];
-};
 
 const HOUR_MS = 3_600_000;
 
 /** The last hour, or the last day if the gateways have run for longer than an hour. */
 export function useHistory(span: "hour" | "day") {
-  return useFresh<History>(`/api/v1/activity?span=${span}`, span === "hour" ? 10_000 : 60_000);
+  return useFresh<Activity>(`/api/v1/activity?span=${span}`, span === "hour" ? 10_000 : 60_000);
 }
 
-export function isYoung(history: History): boolean {
+export function isYoung(history: Activity): boolean {
   return history.now_ms - history.since_ms < HOUR_MS;
 }
 
-type Line = { name: string; tone?: "bad" | "warning"; value: (period: Period) => number | null };
+type Line = {
+  name: string;
+  tone?: "bad" | "warning";
+  value: (period: ActivityPeriod) => number | null;
+};
 type Chart = { title: string; about?: string; lines: Line[]; format: (value: number) => string };
 
 const perSecond = (value: number) => `${value.toFixed(value < 10 ? 1 : 0)}/s`;
@@ -93,7 +76,7 @@ export function Charts({
   beside,
 }: {
   of: Chart[];
-  periods: Period[];
+  periods: ActivityPeriod[];
   beside?: boolean;
 }) {
   const [pointed, setPointed] = useState<number>();
@@ -129,7 +112,7 @@ export function Charts({
 
 type DrawingProps = {
   chart: Chart;
-  periods: Period[];
+  periods: ActivityPeriod[];
   index?: number;
   onPoint: (event: PointerEvent) => void;
 };
@@ -190,7 +173,7 @@ function path(values: (number | null)[], highest: number): string {
     .join("");
 }
 
-function Table({ charts, periods }: { charts: Chart[]; periods: Period[] }) {
+function Table({ charts, periods }: { charts: Chart[]; periods: ActivityPeriod[] }) {
   const columns = charts.flatMap(({ title, lines, format }) =>
     lines.map((line) => ({ ...line, title, format })),
   );

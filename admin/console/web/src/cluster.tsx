@@ -2,11 +2,12 @@
 // what would lose data.
 
 import { useState } from "preact/hooks";
+import type { DatanodeInfo, GroupInfo } from "./admin-api";
 import { admin } from "./api";
 import { count } from "./format";
 import { Confirm, Name, Problem, Size, Time } from "./parts";
 import { Problems } from "./problems";
-import { type Datanode, type Group, liveness, useStatus } from "./status";
+import { liveness, useStatus } from "./status";
 
 /** What each state means for people. */
 const STATES: Record<string, string> = {
@@ -22,14 +23,14 @@ const GROUPS: Record<string, string> = { om: "names (om)", scm: "places (scm)" }
 export function Cluster() {
   const { status, asOf, problem, refresh } = useStatus();
   const [refusal, setRefusal] = useState<unknown>();
-  const [doomed, setDoomed] = useState<Datanode>();
+  const [doomed, setDoomed] = useState<DatanodeInfo>();
   if (!status)
     return <>{problem ? <Problem of={problem} /> : <p class="quiet">Asking the cluster</p>}</>;
 
   const { datanodes, repair, scm } = status;
   const silent = datanodes.filter(({ liveness }) => liveness !== "live").length;
   const hasRacks = datanodes.some(({ rack }) => rack);
-  const act = async (datanode: Datanode, action: string) => {
+  const act = async (datanode: DatanodeInfo, action: string) => {
     setDoomed(undefined);
     try {
       await admin(`/api/v1/datanodes/${datanode.datanode.id}/${action}`, {});
@@ -234,7 +235,7 @@ function Repair(repair: { missing: number; under_replicated: number; unhealthy: 
   );
 }
 
-function members({ group, members }: Group) {
+function members({ group, members }: GroupInfo) {
   return members.map(({ member, role, is_leader, is_active }) => (
     <tr key={`${group} ${member.raft_id}`}>
       <td>{GROUPS[group] ?? group}</td>

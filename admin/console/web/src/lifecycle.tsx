@@ -1,6 +1,7 @@
 // The rules by which a bucket's old objects, versions and uploads are deleted.
 
 import { useState } from "preact/hooks";
+import type { LifecycleCounts, LifecyclePreview, PreviewLifecycle, RulePreview } from "./admin-api";
 import { admin, field } from "./api";
 import { count, joined, size, visible } from "./format";
 import { Problem } from "./parts";
@@ -98,15 +99,6 @@ function sentences(rule: Element): string {
   return `${of("Status") === "Enabled" ? "" : "Switched off: "}${told.join(" ")}`;
 }
 
-type Counts = Record<
-  "objects" | "object_bytes" | "noncurrent" | "noncurrent_bytes" | "lone_markers" | "uploads",
-  number
->;
-type Preview = {
-  rules: { id: string; now: Counts; in_30_days: Counts; examples: { key: string }[] }[];
-  next: string | null;
-};
-
 function told({
   objects,
   object_bytes,
@@ -114,7 +106,7 @@ function told({
   noncurrent_bytes,
   lone_markers,
   uploads,
-}: Counts): string {
+}: LifecycleCounts): string {
   const parts = [
     objects && `${count(objects, "object")} (${size(object_bytes)})`,
     noncurrent && `${count(noncurrent, "old version")} (${size(noncurrent_bytes)})`,
@@ -125,24 +117,30 @@ function told({
 }
 
 /** Asks what rules would delete, and adds up all pages of the answer. */
-async function preview(bucket: string, rules: Rule[]): Promise<Preview["rules"]> {
+async function preview(bucket: string, rules: Rule[]): Promise<RulePreview[]> {
   const number = (text: string) => (text ? Number(text) : null);
   const wanted = rules.map((rule) => ({
     id: String(rule.at),
     is_enabled: rule.isOn,
-    filter: { form: "One", prefix: rule.prefix, tags: [], size_above: null, size_below: null },
+    filter: {
+      form: "One" as const,
+      prefix: rule.prefix,
+      tags: [],
+      size_above: null,
+      size_below: null,
+    },
     expiration: rule.days ? { Days: Number(rule.days) } : null,
     noncurrent: rule.oldDays ? { days: Number(rule.oldDays), keep: number(rule.keep) } : null,
     abort_upload_days: number(rule.uploadDays),
   }));
-  const all = new Map<string, Preview["rules"][number]>();
+  const all = new Map<string, RulePreview>();
   let from: string | null = null;
   do {
-    const page: Preview = await admin("/api/v1/lifecycle/preview", {
+    const page: LifecyclePreview = await admin("/api/v1/lifecycle/preview", {
       bucket,
       rules: { rules: wanted },
       from,
-    });
+    } satisfies PreviewLifecycle);
     for (const rule of page.rules) {
       const known = all.get(rule.id);
       if (!known) {
@@ -150,8 +148,8 @@ async function preview(bucket: string, rules: Rule[]): Promise<Preview["rules"]>
         continue;
       }
       for (const when of ["now", "in_30_days"] as const) {
-        for (const name of Object.keys(rule[when]) as (keyof Counts)[])
-          known[when][name] += rule[when][name];
+        for (const name of Object.keys(rule[when]) as (keyof LifecycleCounts)[])
+          known[when][name] = (known[when][name] ?? 0) + (rule[when][name] ?? 0);
       }
       known.examples.push(...rule.examples);
     }
@@ -172,7 +170,7 @@ export function Lifecycle({ place, bucket, isOperator }: Props) {
   ]);
   const { value, problem } = loaded;
   const [draft, setDraft] = useState<Rule[]>();
-  const [answer, setAnswer] = useState<{ rules?: Preview["rules"]; problem?: unknown }>();
+  const [answer, setAnswer] = useState<{ rules?: RulePreview[]; problem?: unknown }>();
   const known = value?.map(ruleOf) ?? [];
   const others = value?.filter((_, index) => !known[index]) ?? [];
   const simple = known.filter((rule) => rule !== undefined);

@@ -1,13 +1,14 @@
 // Is the store healthy? One sentence, then what it rests on. Only the root user may see this.
 
 import { useEffect, useState } from "preact/hooks";
+import type { Activity, ClusterStatus, DatanodeInfo, Loss } from "./admin-api";
 import { summary } from "./activity";
 import { type Account, admin } from "./api";
-import { Charts, type History, charts, useHistory } from "./charts";
+import { Charts, charts, useHistory } from "./charts";
 import { ago, count } from "./format";
 import { Copy, Name, Problem, Size, Time } from "./parts";
 import { Problems } from "./problems";
-import { type Datanode, type Status, liveness, useStatus } from "./status";
+import { liveness, useStatus } from "./status";
 
 /** For more datanodes, the question what each one's loss would cost takes too long. */
 const LOSSES_MAX = 12;
@@ -138,7 +139,7 @@ export function Overview({ user }: { user: Account }) {
 }
 
 /** One sentence for the state of the store. */
-function verdict({ problems, om, repair, damage }: Status): string {
+function verdict({ problems, om, repair, damage }: ClusterStatus): string {
   if (problems.length === 0) return "Healthy.";
   if (problems[0]!.severity === "warning") return "Works, but needs care.";
   const isReadable =
@@ -152,7 +153,7 @@ function verdict({ problems, om, repair, damage }: Status): string {
  * Says when the disks are full if they go on filling up as today. Nothing if that is far away or
  * not known.
  */
-function Trend({ day }: { day?: History }) {
+function Trend({ day }: { day?: Activity }) {
   const known = day?.periods.filter(({ used_bytes }) => used_bytes !== null) ?? [];
   const [first, last] = [known[0], known.at(-1)];
   if (!first || !last || last.start_ms - first.start_ms < TREND_MS_MIN) return null;
@@ -169,7 +170,7 @@ function Trend({ day }: { day?: History }) {
 }
 
 /** Small charts, and what happened lately. */
-function LastHour({ hour }: { hour: History }) {
+function LastHour({ hour }: { hour: Activity }) {
   const { requests, errors, latency } = charts(hour.period_ms);
   const { client_errors, server_errors } = hour.total;
   return (
@@ -205,7 +206,7 @@ function Risk({
   hasKeys,
 }: {
   lone?: string[];
-  datanodes: Datanode[];
+  datanodes: DatanodeInfo[];
   live: number;
   hasKeys: boolean;
 }) {
@@ -224,11 +225,9 @@ function Risk({
 }
 
 /** Returns the names of datanodes with data that is nowhere else. */
-async function holdingAlone(datanodes: Datanode[]): Promise<string[]> {
+async function holdingAlone(datanodes: DatanodeInfo[]): Promise<string[]> {
   const losses = await Promise.all(
-    datanodes.map(({ datanode }) =>
-      admin<{ containers: number }>(`/api/v1/datanodes/${datanode.id}/loss`),
-    ),
+    datanodes.map(({ datanode }) => admin<Loss>(`/api/v1/datanodes/${datanode.id}/loss`)),
   );
   return datanodes
     .filter((_, index) => losses[index]!.containers > 0)

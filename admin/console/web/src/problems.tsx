@@ -1,9 +1,9 @@
 // What is wrong with the cluster, and what to do about it.
 
+import type { ClusterStatus } from "./admin-api";
 import { Name } from "./parts";
-import type { Status } from "./status";
 
-export function Problems({ of: { problems } }: { of: Status }) {
+export function Problems({ of: { problems } }: { of: ClusterStatus }) {
   if (problems.length === 0) return null;
   return (
     <ul class="problems">

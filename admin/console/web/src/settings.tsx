@@ -2,6 +2,14 @@
 // Access.
 
 import { useState } from "preact/hooks";
+import type {
+  DatanodeInfo,
+  NamespaceBucket,
+  OmOverview,
+  Replication,
+  SetBucketQuota,
+  SetDefaultReplication,
+} from "./admin-api";
 import { admin, decoded, field, s3, target, versioning, xml } from "./api";
 import { count, joined, size, visible } from "./format";
 import { Confirm, Name } from "./parts";
@@ -155,27 +163,9 @@ export function Lock({ place, bucket }: Props) {
   );
 }
 
-/** What the admin API tells of a bucket. */
-export type Usage = {
-  volume: string;
-  name: string;
-  quota: { bytes: number | null; count: number | null };
-  keys: number;
-  used_bytes: number;
-  replication: "One" | "Three" | null;
-  source: [string, string] | null;
-  hidden: {
-    noncurrent: number;
-    noncurrent_bytes: number;
-    delete_markers: number;
-    uploads: number;
-    upload_bytes: number;
-  };
-};
-
 const UNITS = ["bytes", "KiB", "MiB", "GiB", "TiB", "PiB"];
 
-type UsageProps = { place: Place; usage: Usage; loaded: Loaded<Usage> };
+type UsageProps = { place: Place; usage: NamespaceBucket; loaded: Loaded<NamespaceBucket> };
 
 export function Limit({ place, usage, loaded }: UsageProps) {
   const { bytes, count: keys } = usage.quota;
@@ -189,7 +179,7 @@ export function Limit({ place, usage, loaded }: UsageProps) {
     const bytes = text(fields, "bytes");
     const keys = text(fields, "count");
     const [volume, name] = usage.source ?? [usage.volume, usage.name];
-    const quota = {
+    const quota: SetBucketQuota = {
       bytes: bytes ? Math.round(Number(bytes) * 1024 ** UNITS.indexOf(text(fields, "unit"))) : null,
       count: keys ? Number(keys) : null,
     };
@@ -245,10 +235,7 @@ const COPIES = { One: "on one datanode", Three: "on three datanodes" };
 
 export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: string }) {
   const { value } = useLoaded(() =>
-    Promise.all([
-      admin<{ default_replication: "One" | "Three" }>("/api/v1/om"),
-      admin<unknown[]>("/api/v1/datanodes"),
-    ]),
+    Promise.all([admin<OmOverview>("/api/v1/om"), admin<DatanodeInfo[]>("/api/v1/datanodes")]),
   );
   const [om, datanodes = []] = value ?? [];
   const present = usage.replication ?? om?.default_replication;
@@ -256,9 +243,10 @@ export function Copies({ place, bucket, usage, loaded }: UsageProps & { bucket: 
   const hasThree = datanodes.length >= 3;
   const offered = hasThree ? COPIES : { One: COPIES.One };
   const save = async (fields: FormData) => {
+    const replication = (text(fields, "copies") || null) as Replication | null;
     await admin(
       "/api/v1/replication",
-      { bucket, replication: text(fields, "copies") || null },
+      { bucket, replication } satisfies SetDefaultReplication,
       "PUT",
     );
   };

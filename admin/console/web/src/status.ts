@@ -1,51 +1,11 @@
 // The state of the cluster, as the admin API tells it, kept up to date while a page shows it.
 
 import { useEffect, useState } from "preact/hooks";
+import type { ClusterStatus, DatanodeInfo } from "./admin-api";
 import { admin } from "./api";
 import { byName } from "./format";
 
 const REFRESH_MS = 3000;
-
-type Disk = { path: string; capacity_bytes: number; available_bytes: number; is_failed: boolean };
-export type Datanode = {
-  datanode: { id: string };
-  node: string;
-  rack: string;
-  liveness: string;
-  operational: string;
-  disks: Disk[];
-  containers: number;
-  containers_needing_it: number;
-};
-type Member = {
-  member: { raft_id: number; node: string };
-  role: string;
-  is_leader: boolean;
-  is_active: boolean | null;
-};
-export type Group = { group: string; members: Member[] };
-type Copying = { container: number; received_bytes: number; total_bytes: number };
-export type Status = {
-  problems: { severity: "critical" | "warning"; what: string; action: string }[];
-  om_group: Group | null;
-  scm_group: Group | null;
-  damage: { unreadable_keys: unknown[]; rows: { count: number } } | null;
-  om: {
-    buckets: number;
-    keys: number;
-    bytes: number;
-    default_replication: "One" | "Three";
-    deletion_bytes: number;
-  } | null;
-  scm: { open: number; closing: number; closed: number } | null;
-  datanodes: Datanode[];
-  repair: {
-    missing: number;
-    under_replicated: number;
-    unhealthy: number;
-    copies: Copying[];
-  } | null;
-};
 
 /** What people call the states of a datanode. */
 const LIVENESS: Record<string, string> = {
@@ -59,8 +19,8 @@ export function liveness(state: string): string {
 }
 
 export function useStatus() {
-  const { value, ...rest } = useFresh<Status>("/api/v1/status", REFRESH_MS);
-  const name = ({ node, datanode }: Datanode) => node || datanode.id;
+  const { value, ...rest } = useFresh<ClusterStatus>("/api/v1/status", REFRESH_MS);
+  const name = ({ node, datanode }: DatanodeInfo) => node || datanode.id;
   const datanodes = value?.datanodes.sort((a, b) => byName(name(a), name(b))) ?? [];
   return { status: value && { ...value, datanodes }, ...rest };
 }

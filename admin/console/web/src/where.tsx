@@ -2,6 +2,7 @@
 // each replica, and one sentence about what may fail. Only the root user may see this.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import type { BlockLocation, KeyLocation, ReplicaInfo } from "./admin-api";
 import { Failure, admin } from "./api";
 import { byName, count, joined, size, visible } from "./format";
 import { Name, Problem, Size } from "./parts";
@@ -25,44 +26,27 @@ const LINE_PX_MAX = 16;
 /** The width of a line that carries nothing. */
 const BROKEN_PX = 2;
 
-type Replica = {
-  datanode: string;
-  node: string;
-  disk: string;
-  state: string;
-  liveness: string;
-  is_unhealthy: boolean;
-};
-type Block = {
-  start: number;
-  length: number;
-  container: number;
-  local: number;
-  replicas: Replica[];
-};
-type Location = { size: number; blocks: Block[]; next_from: number | null };
-
 /** Consecutive blocks in the same container. */
 type Run = {
   start: number;
   length: number;
   blocks: number;
   container: number;
-  replicas: Replica[];
+  replicas: ReplicaInfo[];
 };
 
 /** Says why a replica cannot be read, or nothing if it can. */
-export function trouble(replica: Replica): string {
+export function trouble(replica: ReplicaInfo): string {
   if (replica.is_unhealthy) return "damaged";
   if (replica.state !== "valid") return replica.state;
   return replica.liveness === "live" ? "" : liveness(replica.liveness);
 }
 
-function nameOf(replica: Replica): string {
+function nameOf(replica: ReplicaInfo): string {
   return replica.node || replica.datanode.slice(0, 8);
 }
 
-function runsOf(blocks: Block[]): Run[] {
+function runsOf(blocks: BlockLocation[]): Run[] {
   const runs: Run[] = [];
   for (const { start, length, container, replicas } of blocks) {
     const last = runs[runs.length - 1];
@@ -107,16 +91,16 @@ export function verdict(runs: Run[]): { isReadable: boolean; text: string } {
 
 export function Where({ place }: { place: Place }) {
   const { bucket = "", key = "" } = place;
-  const [blocks, setBlocks] = useState<Block[]>();
+  const [blocks, setBlocks] = useState<BlockLocation[]>();
   const [isCut, setCut] = useState(false);
   const [problem, setProblem] = useState<unknown>();
   useEffect(() => {
     const load = async () => {
-      const all: Block[] = [];
+      const all: BlockLocation[] = [];
       let from: number | null = 0;
       for (let page = 0; from !== null && page < PAGES_MAX; page += 1) {
         const query = new URLSearchParams({ bucket, key, from: String(from) });
-        const found: Location = await admin(`/api/v1/where?${query}`);
+        const found: KeyLocation = await admin(`/api/v1/where?${query}`);
         all.push(...found.blocks);
         from = found.next_from;
       }

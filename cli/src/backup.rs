@@ -15,6 +15,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
+use admin_api::{Client, GetBackup, Service};
 use anyhow::Context;
 use clap::Args;
 use consensus::BackupInfo;
@@ -23,14 +24,13 @@ use node::identity::Cluster;
 use node::{Unusable, offline};
 
 use crate::fresh_file::FreshFile;
-use crate::reach::Api;
 
 /// Saves a group's backup in `file`, which must not exist. Returns its length.
-pub(crate) async fn keep(api: &Api, group: &str, file: &Path) -> anyhow::Result<u64> {
+pub(crate) async fn keep(api: &Client, group: Service, file: &Path) -> anyhow::Result<u64> {
     // The backup holds encrypted secrets and the names of all users and keys.
     let mut kept = FreshFile::begin(file, 0o600)?;
     let mut length = 0;
-    api.download(&format!("/api/v1/groups/{group}/backup"), |piece| {
+    api.download(GetBackup { group }, |piece| {
         length += piece.len() as u64;
         kept.write(piece)
     })

@@ -111,9 +111,9 @@ fn main() -> ExitCode {
     };
     outcome.unwrap_or_else(|error| {
         eprintln!("ferrozone: {error:#}");
-        match (error.downcast_ref::<node::Unusable>(), error.downcast_ref::<reach::Refusal>()) {
+        match (error.downcast_ref::<node::Unusable>(), error.downcast_ref::<admin_api::Refusal>()) {
             (Some(_), _) => ExitCode::from(EXIT_CONFIG),
-            (_, Some(refusal)) => ExitCode::from(refusal.exit_code()),
+            (_, Some(refusal)) => ExitCode::from(reach::exit_code(refusal)),
             _ => ExitCode::FAILURE,
         }
     })

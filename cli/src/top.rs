@@ -7,14 +7,12 @@ use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use admin::view::ClusterStatus;
+use admin_api::{Activity, ActivityPeriod, Client, GetActivity, GetStatus};
 use clap::Args;
-use serde::Deserialize;
-use serde_json::Value;
 use wire::clock;
 
 use crate::admin_cli::glance;
-use crate::reach::{Api, EXIT_CODES, ReachArgs};
+use crate::reach::{EXIT_CODES, ReachArgs};
 use crate::s3_cli::write_out;
 use crate::show::{fields, printable, size, time};
 
@@ -41,36 +39,12 @@ pub(crate) struct TopArgs {
     reach: ReachArgs,
 }
 
-/// What the gateways did lately, as far as it is shown here.
-#[derive(Debug, Deserialize)]
-struct Activity {
-    period_ms: u64,
-    total: Period,
-    periods: Vec<Period>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Period {
-    requests: u64,
-    client_errors: u64,
-    server_errors: u64,
-    bytes_in: u64,
-    bytes_out: u64,
-    latency: std::collections::BTreeMap<String, Latency>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Latency {
-    p50_us: u64,
-    p99_us: u64,
-}
-
 /// Shows the cluster until a signal ends it, or once if nobody is watching.
 pub(crate) async fn run(args: TopArgs) -> anyhow::Result<ExitCode> {
-    let api = Api::find(&args.reach)?;
+    let api = args.reach.client()?;
     if args.reach.json {
-        let status: Value = api.get("/api/v1/status").await?;
-        write_out(format!("{}\n", serde_json::to_string_pretty(&status)?).as_bytes())?;
+        let status = serde_json::to_value(api.call(GetStatus {}).await?)?;
+        write_out(format!("{status:#}\n").as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
     if !std::io::stdout().is_terminal() {
@@ -96,11 +70,8 @@ pub(crate) async fn run(args: TopArgs) -> anyhow::Result<ExitCode> {
     outcome.map(|()| ExitCode::SUCCESS)
 }
 
-async fn look(api: &Api) -> anyhow::Result<String> {
-    let (status, activity) = tokio::join!(
-        api.get::<ClusterStatus>("/api/v1/status"),
-        api.get::<Activity>("/api/v1/activity?span=hour")
-    );
+async fn look(api: &Client) -> anyhow::Result<String> {
+    let (status, activity) = tokio::join!(api.call(GetStatus {}), api.call(GetActivity::default()));
     let requests = activity.map(|activity| requests(&activity)).unwrap_or_default();
     Ok(glance(&status?) + &requests)
 }
@@ -108,7 +79,7 @@ async fn look(api: &Api) -> anyhow::Result<String> {
 /// Describes the requests of the latest period and of the last hour.
 fn requests(activity: &Activity) -> String {
     let per_second = |number: u64, ms: u64| number as f64 * 1000.0 / ms.max(1) as f64;
-    let line = |period: &Period, ms: u64| {
+    let line = |period: &ActivityPeriod, ms: u64| {
         let latency = period.latency.get("all").map(|latency| {
             let ms = |us: u64| us as f64 / 1000.0;
             format!(
@@ -156,10 +127,12 @@ mod tests {
 
     #[test]
     fn requests_are_shown_as_rates() {
-        let period = r#"{"requests": 50, "client_errors": 1, "server_errors": 0, "bytes_in": 10240, "bytes_out": 0,
+        let period = r#"{"requests": 50, "client_errors": 1, "server_errors": 0,
+            "start_ms": 0, "bytes_in": 10240, "bytes_out": 0,
             "latency": {"all": {"requests": 50, "p50_us": 900, "p99_us": 12000}}}"#;
         let text = format!(
-            r#"{{"period_ms": 10000, "total": {period}, "periods": [{period}, {period}]}}"#
+            r#"{{"now_ms": 0, "since_ms": 0, "gateways": [], "silent": [],
+            "period_ms": 10000, "total": {period}, "periods": [{period}, {period}]}}"#
         );
         let text = requests(&serde_json::from_str(&text).unwrap());
         assert_eq!(

@@ -7,11 +7,10 @@ use std::net::IpAddr;
 use anyhow::Context;
 use clap::Subcommand;
 use wire::clock::{self, UnixMs};
-use wire::gateway::{AccessDecision, CheckAccess, RefusedRequest};
+use wire::gateway::{AccessDecision, CheckAccess, ExplainRefusal, RefusedRequest};
 use wire::names::{BucketName, KeyName};
 
-use super::{Screen, escape};
-use crate::reach::read;
+use super::Screen;
 use crate::show::{ago, fields, printable};
 
 /// The name that stands for requests without a signature.
@@ -70,8 +69,11 @@ fn parse_header(text: &str) -> anyhow::Result<(String, String)> {
 pub(super) async fn run(screen: &Screen, command: AccessCommand) -> anyhow::Result<()> {
     match command {
         AccessCommand::Explain { request_id } => {
-            let path = format!("/api/v1/access/refusals/{}", escape(&request_id));
-            screen.show(&path, |refusal| refusal_text(&refusal, clock::now_ms())).await
+            screen
+                .show(ExplainRefusal { request_id }, |refusal| {
+                    refusal_text(refusal, clock::now_ms())
+                })
+                .await
         }
         AccessCommand::Check {
             user,
@@ -93,9 +95,7 @@ pub(super) async fn run(screen: &Screen, command: AccessCommand) -> anyhow::Resu
                 is_insecure: without_tls,
                 headers,
             };
-            let question = serde_json::to_value(question)?;
-            let answer = screen.api.ask("POST", "/api/v1/access/check", Some(question)).await?;
-            screen.print(answer, |answer| Ok(decision_text(&read(answer)?)))
+            screen.show(question, decision_text).await
         }
     }
 }

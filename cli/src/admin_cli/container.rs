@@ -1,15 +1,20 @@
 //! `ferrozone admin container`: containers (the unit of repair) with their replicas and keys.
 
-use admin::view::Page;
+use admin_api::{
+    CloseContainer, GetContainer, GetDatanode, ListContainerKeys, ListContainers, Page,
+    RaiseReplication,
+};
+use anyhow::Context;
 use clap::Subcommand;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::json;
 use wire::clock::{self, UnixMs};
+use wire::ids::{ContainerId, LocalId};
 use wire::operator::{
-    ContainerDetails, ContainerHealth, ContainerKey, LivenessInfo, PAGE_MAX, Raised, ReplicaInfo,
+    ContainerDetails, ContainerHealth, ContainerKey, LivenessInfo, PAGE_MAX, ReplicaInfo,
 };
 
-use super::{Screen, with_query, word};
-use crate::reach::read;
+use super::{Screen, word};
 use crate::show::{ago, count, fields, replica_count, short, size, table};
 
 /// Number of keys shown if `--max` is not given.
@@ -68,9 +73,9 @@ pub(crate) struct PageArgs {
 }
 
 impl PageArgs {
-    /// Returns the query parameters.
-    pub(crate) fn query(&self) -> [(&'static str, Option<String>); 2] {
-        [("after", self.after.clone()), ("max", self.max.map(|max| max.to_string()))]
+    /// Returns `after` for a list that is ordered by numeric ids.
+    fn after_id(&self) -> anyhow::Result<Option<u64>> {
+        self.after.as_deref().map(str::parse).transpose().context("--after takes an id")
     }
 }
 
@@ -85,39 +90,33 @@ pub(super) async fn run(screen: &Screen, command: ContainerCommand) -> anyhow::R
     match command {
         ContainerCommand::List { health, state, datanode, page } => {
             let datanode = match datanode {
-                Some(datanode) => Some(datanode_id(screen, &datanode).await?),
+                Some(id) => Some(screen.api.call(GetDatanode { id }).await?.datanode.id),
                 None => None,
             };
-            let state = state.map(|state| capitalised(&state));
             let health = health.map(|health| health.replace('-', "_").to_lowercase());
-            let [after, max] = page.query();
-            let query = [("health", health), ("state", state), ("datanode", datanode), after, max];
-            let now_ms = clock::now_ms();
+            let request = ListContainers {
+                after: page.after_id()?.map(ContainerId),
+                max: page.max,
+                state: state.map(|name| parse_variant("state", &capitalised(&name))).transpose()?,
+                datanode,
+                health: health.map(|name| parse_variant("health", &name)).transpose()?,
+            };
             screen
-                .show(&with_query("/api/v1/containers", &query), |page: Page<ContainerDetails>| {
-                    format!("{}{}", list_text(&page.items, now_ms), more(&page.next))
-                })
+                .show(request, |page| list_text(&page.items, clock::now_ms()) + &more(&page.next))
                 .await
         }
         ContainerCommand::Show { id } => {
-            let now_ms = clock::now_ms();
-            screen
-                .show(&format!("/api/v1/containers/{id}"), |container: ContainerDetails| {
-                    show_text(&container, now_ms)
-                })
-                .await
+            let request = GetContainer { id: ContainerId(id) };
+            screen.show(request, |container| show_text(container, clock::now_ms())).await
         }
         ContainerCommand::Keys { id, freed, page } => {
             let found = keys(screen, id, freed, page).await?;
-            screen.print(serde_json::to_value(&found)?, |_| {
-                Ok(format!("{}{}", keys_text(&found.items), more(&found.next)))
-            })
+            screen.print(&found, &(keys_text(&found.items) + &more(&found.next)))
         }
         ContainerCommand::Close { id } => {
-            let answer =
-                screen.api.ask("POST", &format!("/api/v1/containers/{id}/close"), None).await?;
+            screen.api.call(CloseContainer { id: ContainerId(id) }).await?;
             screen.done(
-                &answer,
+                &(),
                 &format!("Container {id} is closing or closed: nothing more is written to it."),
             )
         }
@@ -134,11 +133,13 @@ async fn keys(
     page: PageArgs,
 ) -> anyhow::Result<Page<ContainerKey>> {
     let max = page.max.unwrap_or(KEYS_DEFAULT) as usize;
-    let mut found: Page<ContainerKey> = Page { items: Vec::new(), next: page.after };
+    let mut found: Page<ContainerKey> = Page { items: Vec::new(), next: None };
+    let mut after = page.after_id()?.map(LocalId);
     loop {
-        let query = [("after", found.next.take()), ("max", Some(PAGE_MAX.to_string()))];
-        let path = with_query(&format!("/api/v1/containers/{id}/keys"), &query);
-        let part: Page<ContainerKey> = screen.api.get(&path).await?;
+        let request = ListContainerKeys { id: ContainerId(id), after, max: Some(PAGE_MAX) };
+        let part = screen.api.call(request).await?;
+        after = part.items.last().map(|last| last.local);
+
         found.items.extend(part.items.into_iter().filter(|key| freed || !key.is_freed));
         if found.items.len() > max {
             found.items.truncate(max);
@@ -148,7 +149,6 @@ async fn keys(
         if part.next.is_none() {
             return Ok(found);
         }
-        found.next = part.next;
     }
 }
 
@@ -162,17 +162,13 @@ fn capitalised(word: &str) -> String {
 /// Raises all containers, page by page.
 async fn raise(screen: &Screen) -> anyhow::Result<()> {
     let mut raised = 0;
-    let mut after = json!(0);
-    loop {
-        let body = json!({ "after": after });
-        let answer = screen.api.ask("POST", "/api/v1/containers/raise", Some(body)).await?;
-        let page: Raised = read(answer)?;
+    let mut next = Some(ContainerId(0));
+    while let Some(after) = next {
+        let page = screen.api.call(RaiseReplication { after, max: None }).await?;
         raised += page.containers;
-        match page.next {
-            Some(next) => after = json!(next),
-            None => break,
-        }
+        next = page.next;
     }
+
     let text = format!(
         "{} raised to three replicas. Repair makes the copies: `ferrozone admin repair` shows \
          how far it is.",
@@ -181,11 +177,9 @@ async fn raise(screen: &Screen) -> anyhow::Result<()> {
     screen.done(&json!({ "containers": raised }), &text)
 }
 
-/// Returns the full id of a datanode.
-async fn datanode_id(screen: &Screen, datanode: &str) -> anyhow::Result<String> {
-    let path = format!("/api/v1/datanodes/{}", super::escape(datanode));
-    let answer: Value = screen.api.ask("GET", &path, None).await?;
-    Ok(answer.pointer("/datanode/id").and_then(Value::as_str).unwrap_or(datanode).to_owned())
+/// Parses a variant of an enum by its name in the API.
+fn parse_variant<T: DeserializeOwned>(option: &str, name: &str) -> anyhow::Result<T> {
+    serde_json::from_value(name.into()).with_context(|| format!("{option}={name}"))
 }
 
 /// Describes what is wrong with a container.
@@ -302,7 +296,7 @@ fn keys_text(keys: &[ContainerKey]) -> String {
 mod tests {
     use uuid::Uuid;
     use wire::block::Replication;
-    use wire::ids::{ContainerId, DatanodeId, Generation, LocalId, PipelineId, WriteId};
+    use wire::ids::{DatanodeId, Generation, PipelineId, WriteId};
     use wire::scm::ContainerState;
 
     use super::*;

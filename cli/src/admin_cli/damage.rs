@@ -1,23 +1,19 @@
 //! `ferrozone admin damage | delete-damaged`: shows what is damaged beyond repair, and deletes such
 //! keys.
 
-use admin::view::{Damage, KeyRef};
-use serde_json::json;
-use wire::operator::DamagedKeyDeleted;
+use admin_api::{Damage, GetDamage, KeyRef};
+use wire::operator::DeleteDamagedKey;
 
 use super::{Screen, locate};
-use crate::reach::read;
 use crate::show::{count, table};
 
 pub(super) async fn run(screen: &Screen) -> anyhow::Result<()> {
-    screen.show("/api/v1/damage", |damage: Damage| text(&damage)).await
+    screen.show(GetDamage {}, text).await
 }
 
 pub(super) async fn delete(screen: &Screen, key: &str) -> anyhow::Result<()> {
     let (bucket, name) = locate::split(key)?;
-    let body = json!({ "bucket": bucket, "key": name });
-    let answer = screen.api.ask("POST", "/api/v1/damage/delete-key", Some(body)).await?;
-    let deleted: DamagedKeyDeleted = read(answer.clone())?;
+    let deleted = screen.api.call(DeleteDamagedKey { bucket, key: name }).await?;
     let kept = match deleted.kept_blocks {
         0 => String::new(),
         kept => format!(
@@ -26,7 +22,7 @@ pub(super) async fn delete(screen: &Screen, key: &str) -> anyhow::Result<()> {
             count(kept, "block")
         ),
     };
-    screen.done(&answer, &format!("What was damaged of {key} is deleted.{kept}"))
+    screen.done(&deleted, &format!("What was damaged of {key} is deleted.{kept}"))
 }
 
 fn text(damage: &Damage) -> String {

@@ -2,15 +2,19 @@
 
 use std::time::Duration;
 
-use admin::view::{KeyList, Loss};
+use admin_api::{
+    DecommissionDatanode, ForgetDatanode, GetDatanode, GetDatanodeDamage, GetDatanodeLoss, Loss,
+    RecommissionDatanode, Refusal, StartMaintenance,
+};
 use clap::Subcommand;
 use node::config::Span;
-use serde_json::{Value, json};
 use wire::clock::{self, UnixMs};
-use wire::operator::{DatanodeInfo, LivenessInfo, OperationalInfo, RepairInfo};
+use wire::ids::DatanodeId;
+use wire::operator::{
+    DatanodeInfo, GetRepair, ListDatanodes, LivenessInfo, OperationalInfo, RepairInfo,
+};
 
-use super::{Screen, escape, word};
-use crate::reach::Refusal;
+use super::{Screen, word};
 use crate::show::{count, fields, short, size, span, table, until};
 
 /// Time between two checks of a datanode that is being emptied.
@@ -95,72 +99,55 @@ fn parse_span(text: &str) -> Result<Duration, String> {
 
 pub(super) async fn run(screen: &Screen, command: DatanodeCommand) -> anyhow::Result<()> {
     match command {
-        DatanodeCommand::List => {
-            screen.show("/api/v1/datanodes", |all: Vec<DatanodeInfo>| list_text(&all)).await
-        }
+        DatanodeCommand::List => screen.show(ListDatanodes {}, |all| list_text(all)).await,
         DatanodeCommand::Show { id } => {
             let now_ms = clock::now_ms();
-            screen.show(&path(&id), |datanode: DatanodeInfo| show_text(&datanode, now_ms)).await
+            screen.show(GetDatanode { id }, |datanode| show_text(datanode, now_ms)).await
         }
         DatanodeCommand::Decommission { id, force, waiting } => {
-            let body = json!({ "force": force.force });
-            let answer =
-                screen.api.ask("POST", &format!("{}/decommission", path(&id)), Some(body)).await?;
-            settled(screen, &answer, waiting, OperationalInfo::Decommissioned).await
+            let changed = screen.api.call(DecommissionDatanode { id, force: force.force }).await?;
+            settled(screen, changed.datanode, waiting, OperationalInfo::Decommissioned).await
         }
         DatanodeCommand::Maintenance { id, duration, force, waiting } => {
             let until_ms = duration.map(|duration| clock::now_ms() + duration.as_millis() as u64);
-            let body = json!({ "until_ms": until_ms, "force": force.force });
-            let answer =
-                screen.api.ask("POST", &format!("{}/maintenance", path(&id)), Some(body)).await?;
-            settled(screen, &answer, waiting, OperationalInfo::Maintenance).await
+            let changed =
+                screen.api.call(StartMaintenance { id, until_ms, force: force.force }).await?;
+            settled(screen, changed.datanode, waiting, OperationalInfo::Maintenance).await
         }
         DatanodeCommand::Recommission { id } => {
-            let answer =
-                screen.api.ask("POST", &format!("{}/recommission", path(&id)), None).await?;
-            settled(screen, &answer, Waiting::NOT, OperationalInfo::InService).await
+            let changed = screen.api.call(RecommissionDatanode { id }).await?;
+            settled(screen, changed.datanode, Waiting::NOT, OperationalInfo::InService).await
         }
         DatanodeCommand::Forget { id, force } => forget(screen, &id, force.force).await,
     }
-}
-
-fn path(id: &str) -> String {
-    format!("/api/v1/datanodes/{}", escape(id))
-}
-
-/// Returns the id of the datanode that an answer is about.
-fn id_of(answer: &Value) -> String {
-    answer["datanode"].as_str().unwrap_or_default().to_owned()
 }
 
 /// Shows the datanode's state after a request. If asked to, waits until that state is the wanted
 /// one.
 async fn settled(
     screen: &Screen,
-    answer: &Value,
+    id: DatanodeId,
     waiting: Waiting,
     wanted: OperationalInfo,
 ) -> anyhow::Result<()> {
-    let path = path(&id_of(answer));
     let mut told = String::new();
     let began = tokio::time::Instant::now();
     let mut answered = began;
     loop {
-        match screen.api.ask("GET", &path, None).await {
-            Ok(answer) => {
+        match screen.api.call(GetDatanode { id: id.to_string() }).await {
+            Ok(datanode) => {
                 answered = tokio::time::Instant::now();
-                let datanode: DatanodeInfo = crate::reach::read(answer.clone())?;
                 let damage = damage_text(screen, &datanode).await;
                 if !waiting.is_wanted() || datanode.operational == wanted {
                     let damage = damage.map(|damage| format!(" {damage}.")).unwrap_or_default();
-                    return screen.done(&answer, &format!("{}{damage}", standing_text(&datanode)));
+                    return screen
+                        .done(&datanode, &format!("{}{damage}", standing_text(&datanode)));
                 }
                 if !is_on_its_way(&datanode) {
                     return Err(Refusal::conflict(standing_text(&datanode)).into());
                 }
-                let repair: Option<RepairInfo> = screen.api.get("/api/v1/repair").await.ok();
-                let all: Vec<DatanodeInfo> =
-                    screen.api.get("/api/v1/datanodes").await.unwrap_or_default();
+                let repair = screen.api.call(GetRepair {}).await.ok();
+                let all = screen.api.call(ListDatanodes {}).await.unwrap_or_default();
                 let missing =
                     damage.unwrap_or_else(|| missing_text(&datanode, repair.as_ref(), &all));
                 if told != missing {
@@ -176,7 +163,7 @@ async fn settled(
                     told = silence;
                 }
             }
-            Err(error) => return Err(error),
+            Err(error) => return Err(error.into()),
         }
         if waiting.wait_seconds.is_some_and(|limit| began.elapsed() >= Duration::from_secs(limit)) {
             let message = format!(
@@ -184,16 +171,15 @@ async fn settled(
                  copies",
                 began.elapsed().as_secs()
             );
-            return Err(Refusal { code: "unavailable".to_owned(), message }.into());
+            return Err(Refusal::new("unavailable", message).into());
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
 }
 
 /// Returns whether the same request may succeed in a moment.
-fn is_passing(error: &anyhow::Error) -> bool {
-    let codes = ["unavailable", "unreachable", "outcome_unknown"];
-    error.downcast_ref::<Refusal>().is_some_and(|refusal| codes.contains(&refusal.code.as_str()))
+fn is_passing(refusal: &Refusal) -> bool {
+    matches!(refusal.code.as_str(), "unavailable" | "unreachable" | "outcome_unknown")
 }
 
 fn is_on_its_way(datanode: &DatanodeInfo) -> bool {
@@ -209,8 +195,8 @@ async fn damage_text(screen: &Screen, datanode: &DatanodeInfo) -> Option<String>
     if !is_on_its_way(datanode) {
         return None;
     }
-    let path = format!("{}/damage", path(&datanode.datanode.id.to_string()));
-    let damaged: KeyList = screen.api.get(&path).await.ok()?;
+    let id = datanode.datanode.id.to_string();
+    let damaged = screen.api.call(GetDatanodeDamage { id }).await.ok()?;
     (!damaged.keys.is_empty()).then(|| {
         format!(
             "{} must wait, because replicas of these keys are damaged or missing: {}. If repair \
@@ -304,22 +290,17 @@ fn standing_text(datanode: &DatanodeInfo) -> String {
 
 /// Removes a datanode. A refusal says what would be lost, including some of the keys.
 async fn forget(screen: &Screen, id: &str, force: bool) -> anyhow::Result<()> {
-    let loss: Loss = screen.api.get(&format!("{}/loss", path(id))).await?;
-    let body = json!({ "force": force });
-    let forgotten = screen.api.ask("POST", &format!("{}/forget", path(id)), Some(body)).await;
-    match forgotten {
+    let loss = screen.api.call(GetDatanodeLoss { id: id.to_owned() }).await?;
+    match screen.api.call(ForgetDatanode { id: id.to_owned(), force }).await {
         Ok(answer) => {
             let lost =
                 if loss.containers == 0 { String::new() } else { format!(" {}", loss_text(&loss)) };
             screen.done(&answer, &format!("{id} is forgotten.{lost}"))
         }
-        Err(error) => match error.downcast_ref::<Refusal>() {
-            Some(refusal) if refusal.is_conflict() && loss.containers > 0 => {
-                let message = format!("{}\n{}", refusal.message, loss_text(&loss));
-                Err(Refusal { code: refusal.code.clone(), message }.into())
-            }
-            _ => Err(error),
-        },
+        Err(refusal) if refusal.is_conflict() && loss.containers > 0 => {
+            Err(Refusal::conflict(format!("{refusal}\n{}", loss_text(&loss))).into())
+        }
+        Err(refusal) => Err(refusal.into()),
     }
 }
 
@@ -433,7 +414,7 @@ fn show_text(datanode: &DatanodeInfo, now_ms: UnixMs) -> String {
 mod tests {
     use uuid::Uuid;
     use wire::block::DatanodeAddress;
-    use wire::ids::{ContainerId, DatanodeId};
+    use wire::ids::ContainerId;
     use wire::operator::CopyInfo;
     use wire::scm::DiskReport;
 
@@ -529,7 +510,7 @@ mod tests {
 
     #[test]
     fn wait_outlives_a_change_of_leaders_and_no_refusal() {
-        let error = |code: &str| Refusal { code: code.to_owned(), message: String::new() }.into();
+        let error = |code: &str| Refusal::new(code, String::new());
         assert!(
             ["unavailable", "unreachable", "outcome_unknown"].map(error).iter().all(is_passing)
         );

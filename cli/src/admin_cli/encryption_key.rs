@@ -1,12 +1,12 @@
 //! `ferrozone admin encryption-key`: manages the keys of the built-in key service, by which objects
 //! are encrypted.
 
+use admin_api::ChangeEncryptionKey;
 use clap::Subcommand;
-use serde_json::json;
 use wire::clock::{self, UnixMs};
-use wire::om::{EncryptionKeyChange, EncryptionKeyInfo};
+use wire::om::{EncryptionKeyChange, EncryptionKeyInfo, ListEncryptionKeys};
 
-use super::{Screen, escape};
+use super::Screen;
 use crate::show::{ago, printable, table};
 
 #[derive(Debug, Subcommand)]
@@ -38,8 +38,9 @@ pub(crate) enum EncryptionKeyCommand {
 pub(super) async fn run(screen: &Screen, command: EncryptionKeyCommand) -> anyhow::Result<()> {
     let (key, change, done) = match command {
         EncryptionKeyCommand::List => {
-            let show = |keys: Vec<EncryptionKeyInfo>| list_text(&keys, clock::now_ms());
-            return screen.show("/api/v1/encryption-keys", show).await;
+            return screen
+                .show(ListEncryptionKeys {}, |keys| list_text(keys, clock::now_ms()))
+                .await;
         }
         EncryptionKeyCommand::Create { key } => (key, EncryptionKeyChange::Create, "created"),
         EncryptionKeyCommand::Rotate { key } => {
@@ -48,9 +49,8 @@ pub(super) async fn run(screen: &Screen, command: EncryptionKeyCommand) -> anyho
         EncryptionKeyCommand::Disable { key } => (key, EncryptionKeyChange::Disable, "disabled"),
         EncryptionKeyCommand::Enable { key } => (key, EncryptionKeyChange::Enable, "enabled"),
     };
-    let path = format!("/api/v1/encryption-keys/{}", escape(&key));
-    let answer = screen.api.ask("PUT", &path, Some(json!({ "change": change }))).await?;
-    screen.done(&answer, &format!("{} {done}", printable(&key)))
+    screen.api.call(ChangeEncryptionKey { key: key.clone(), change }).await?;
+    screen.done(&(), &format!("{} {done}", printable(&key)))
 }
 
 fn list_text(keys: &[EncryptionKeyInfo], now_ms: UnixMs) -> String {

@@ -2,18 +2,20 @@
 
 use std::path::PathBuf;
 
+use admin_api::{GetGroup, Service};
 use anyhow::{Context, bail};
 use clap::{Subcommand, ValueEnum};
-use node::config::Group;
 use serde_json::json;
 use wire::block::Replication;
 use wire::clock::{self, UnixMs};
 use wire::group::{GroupInfo, Member, MemberInfo};
-use wire::operator::{OmOverview, ScmOverview, TimeConfirmed};
+use wire::names::BucketName;
+use wire::operator::{
+    ConfirmTime, GetOmOverview, GetScmOverview, OmOverview, ScmOverview, SetDefaultReplication,
+};
 
 use super::membership::{self, NewPeer, Patience};
 use super::{Screen, word};
-use crate::reach::read;
 use crate::show::{ago, count, fields, replicas, size, table, time};
 
 #[derive(Debug, Subcommand)]
@@ -81,36 +83,6 @@ pub(super) enum ReplicationWord {
     Default,
 }
 
-/// One of the two replicated services.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Service {
-    Om,
-    Scm,
-}
-
-impl Service {
-    /// Returns the name that paths and people use.
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Om => "om",
-            Self::Scm => "scm",
-        }
-    }
-
-    /// Returns the group as the configuration names it.
-    pub(super) const fn group(self) -> Group {
-        match self {
-            Self::Om => Group::Om,
-            Self::Scm => Group::Scm,
-        }
-    }
-
-    /// Returns the path of its Raft group in the admin API.
-    pub(super) fn path(self) -> String {
-        format!("/api/v1/groups/{}", self.name())
-    }
-}
-
 pub(super) async fn run_om(screen: &Screen, command: OmCommand) -> anyhow::Result<()> {
     let (replication, bucket) = match command {
         OmCommand::Group(command) => return run(screen, Service::Om, command).await,
@@ -125,24 +97,24 @@ pub(super) async fn run_om(screen: &Screen, command: OmCommand) -> anyhow::Resul
     if wanted.is_none() && bucket.is_none() {
         bail!("`default` is for a bucket: name it by --bucket");
     }
-    let body = json!({ "replication": wanted, "bucket": bucket });
-    let answer = screen.api.ask("PUT", "/api/v1/replication", Some(body)).await?;
+    let name = bucket.as_deref().map(BucketName::new).transpose()?;
+    screen.api.call(SetDefaultReplication { bucket: name, replication: wanted }).await?;
+
     let of = bucket.map_or_else(String::new, |bucket| format!(" of bucket {bucket}"));
     let on = match wanted {
         Some(wanted) => format!("on {}", replicas(wanted)),
         None => "where the cluster's default says".to_owned(),
     };
-    screen.done(&answer, &format!("New keys{of} lie {on}. Those that exist stay as they are."))
+    screen.done(&(), &format!("New keys{of} lie {on}. Those that exist stay as they are."))
 }
 
 async fn confirm_time(screen: &Screen) -> anyhow::Result<()> {
-    let answer = screen.api.ask("POST", "/api/v1/om/confirm-time", None).await?;
-    let confirmed: TimeConfirmed = read(answer.clone())?;
+    let confirmed = screen.api.call(ConfirmTime {}).await?;
     let text = format!(
         "New objects are dated and object locks end by the clock of OM's leader. It says {}.",
         time(confirmed.now_ms)
     );
-    screen.done(&answer, &text)
+    screen.done(&confirmed, &text)
 }
 
 pub(super) async fn run(
@@ -152,22 +124,20 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     match command {
         GroupCommand::Show => show(screen, service).await,
-        GroupCommand::Members => {
-            screen.show(&service.path(), |group: GroupInfo| group_text(&group)).await
-        }
+        GroupCommand::Members => show_members(screen, service).await,
         GroupCommand::AddPeer { peer, patience } => {
             let member = peer.member(screen, service)?;
             membership::add(screen, service, &member, &patience).await?;
             show_members(screen, service).await
         }
         GroupCommand::RemovePeer { peer, force } => {
-            let group: GroupInfo = screen.api.get(&service.path()).await?;
+            let group = screen.api.call(GetGroup { group: service }).await?;
             let raft_id = find(&group, &peer)?.member.raft_id;
             membership::remove(screen, service, raft_id, force).await?;
             show_members(screen, service).await
         }
         GroupCommand::Backup { file } => {
-            let length = crate::backup::keep(&screen.api, service.name(), &file).await?;
+            let length = crate::backup::keep(&screen.api, service, &file).await?;
             let answer = json!({ "file": file, "bytes": length });
             screen.done(
                 &answer,
@@ -176,9 +146,9 @@ pub(super) async fn run(
         }
         GroupCommand::TransferLeader { to } => {
             let raft_id = match to {
-                Some(to) => {
-                    Some(find(&screen.api.get(&service.path()).await?, &to)?.member.raft_id)
-                }
+                Some(to) => Some(
+                    find(&screen.api.call(GetGroup { group: service }).await?, &to)?.member.raft_id,
+                ),
                 None => None,
             };
             membership::transfer(screen, service, raft_id).await?;
@@ -188,20 +158,24 @@ pub(super) async fn run(
 }
 
 async fn show_members(screen: &Screen, service: Service) -> anyhow::Result<()> {
-    screen.show(&service.path(), |group: GroupInfo| group_text(&group)).await
+    screen.show(GetGroup { group: service }, group_text).await
 }
 
 async fn show(screen: &Screen, service: Service) -> anyhow::Result<()> {
-    let overview = screen.api.ask("GET", &format!("/api/v1/{}", service.name()), None).await?;
-    let group = screen.api.ask("GET", &service.path(), None).await?;
-    screen.print(json!({ "overview": overview, "group": group }), |answer| {
-        let overview = answer["overview"].clone();
-        let overview = match service {
-            Service::Om => om_text(&read(overview)?, clock::now_ms()),
-            Service::Scm => scm_text(&read(overview)?),
-        };
-        Ok(format!("{overview}\n{}", group_text(&read(answer["group"].clone())?)))
-    })
+    let (text, overview) = match service {
+        Service::Om => {
+            let om = screen.api.call(GetOmOverview {}).await?;
+            (om_text(&om, clock::now_ms()), json!(om))
+        }
+        Service::Scm => {
+            let scm = screen.api.call(GetScmOverview {}).await?;
+            (scm_text(&scm), json!(scm))
+        }
+    };
+    let group = screen.api.call(GetGroup { group: service }).await?;
+
+    let text = format!("{text}\n{}", group_text(&group));
+    screen.print(&json!({ "overview": overview, "group": group }), &text)
 }
 
 /// Returns a member's name for people. A single server has no node name in its group.

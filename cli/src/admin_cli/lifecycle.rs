@@ -5,13 +5,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use clap::Subcommand;
-use serde_json::json;
 use wire::clock::{self, UnixMs};
 use wire::lifecycle::Day;
-use wire::operator::{LifecycleCounts, LifecyclePreview, LifecycleStatus};
+use wire::names::BucketName;
+use wire::operator::{
+    GetLifecycle, LifecycleCounts, LifecyclePreview, LifecycleStatus, PauseLifecycle,
+    PreviewLifecycle,
+};
 
 use super::Screen;
-use crate::reach::read;
 use crate::show::{count, counter, fields, printable, size, span, table, until};
 
 /// Maximum number of examples shown for each rule.
@@ -42,7 +44,7 @@ pub(crate) enum LifecycleCommand {
 pub(super) async fn run(screen: &Screen, command: LifecycleCommand) -> anyhow::Result<()> {
     match command {
         LifecycleCommand::Status => {
-            screen.show("/api/v1/lifecycle", |status| status_text(&status, clock::now_ms())).await
+            screen.show(GetLifecycle {}, |status| status_text(status, clock::now_ms())).await
         }
         LifecycleCommand::Pause => {
             pause(
@@ -60,9 +62,8 @@ pub(super) async fn run(screen: &Screen, command: LifecycleCommand) -> anyhow::R
 }
 
 async fn pause(screen: &Screen, is_paused: bool, text: &str) -> anyhow::Result<()> {
-    let body = json!({ "is_paused": is_paused });
-    let answer = screen.api.ask("PUT", "/api/v1/lifecycle/paused", Some(body)).await?;
-    screen.done(&answer, text)
+    screen.api.call(PauseLifecycle { is_paused }).await?;
+    screen.done(&(), text)
 }
 
 async fn preview(screen: &Screen, bucket: &str, rules: Option<&Path>) -> anyhow::Result<()> {
@@ -76,9 +77,10 @@ async fn preview(screen: &Screen, bucket: &str, rules: Option<&Path>) -> anyhow:
             Some(rules)
         }
     };
-    let page = async |from: Option<String>| -> anyhow::Result<LifecyclePreview> {
-        let body = json!({ "bucket": bucket, "rules": rules, "from": from });
-        read(screen.api.ask("POST", "/api/v1/lifecycle/preview", Some(body)).await?)
+
+    let bucket = BucketName::new(bucket)?;
+    let page = |from| {
+        screen.api.call(PreviewLifecycle { bucket: bucket.clone(), rules: rules.clone(), from })
     };
     let bar = counter("versions");
     let mut whole = page(None).await?;
@@ -89,8 +91,7 @@ async fn preview(screen: &Screen, bucket: &str, rules: Option<&Path>) -> anyhow:
         add(&mut whole, next);
     }
     bar.finish_and_clear();
-    let answer = serde_json::to_value(&whole)?;
-    screen.print(answer, |answer| Ok(preview_text(&read(answer)?, clock::now_ms())))
+    screen.print(&whole, &preview_text(&whole, clock::now_ms()))
 }
 
 /// Adds the next page of a preview. If the bucket's rules have changed in between, rules are told

@@ -1,46 +1,38 @@
 //! `ferrozone admin where s3://bucket/key`: shows the key's blocks, their containers, and their
 //! datanodes and disks.
 
-use admin::view::{BlockLocation, KeyLocation};
+use admin_api::{BlockLocation, KeyLocation, LocateKey};
 use anyhow::bail;
 use wire::clock::{self, UnixMs};
+use wire::names::{BucketName, KeyName};
 
 use super::container::{health_text, replicas_text};
-use super::{Screen, with_query, word};
-use crate::reach::read;
+use super::{Screen, word};
 use crate::show::{ago, fields, replicas, short, size, table};
 
 pub(super) async fn run(
     screen: &Screen,
     key: &str,
-    version_id: Option<&str>,
+    version_id: Option<String>,
 ) -> anyhow::Result<()> {
     let (bucket, key) = split(key)?;
-    let path = |from: u64| {
-        let query = [
-            ("bucket", Some(bucket.to_owned())),
-            ("key", Some(key.to_owned())),
-            ("from", Some(from.to_string())),
-            ("version_id", version_id.map(str::to_owned)),
-        ];
-        with_query("/api/v1/where", &query)
-    };
-    let mut whole: KeyLocation = screen.api.get(&path(0)).await?;
+    let request = LocateKey { bucket, key, from: 0, version_id };
+    let mut whole = screen.api.call(request.clone()).await?;
+
     // The list of a large key comes in pages.
     while let Some(from) = whole.next_from {
-        let page: KeyLocation = screen.api.get(&path(from)).await?;
+        let page = screen.api.call(LocateKey { from, ..request.clone() }).await?;
         whole.next_from = page.next_from.filter(|next| *next > from);
         whole.blocks.extend(page.blocks);
     }
-    let answer = serde_json::to_value(&whole)?;
-    screen.print(answer, |answer| Ok(text(&read(answer)?, clock::now_ms())))
+    screen.print(&whole, &text(&whole, clock::now_ms()))
 }
 
 /// Splits `s3://bucket/key` into bucket and key.
-pub(super) fn split(key: &str) -> anyhow::Result<(&str, &str)> {
+pub(super) fn split(key: &str) -> anyhow::Result<(BucketName, KeyName)> {
     let split = key.strip_prefix("s3://").and_then(|rest| rest.split_once('/'));
     match split.filter(|(bucket, key)| !bucket.is_empty() && !key.is_empty()) {
-        Some(names) => Ok(names),
+        Some((bucket, key)) => Ok((BucketName::new(bucket)?, KeyName::new(key)?)),
         None => bail!("{key:?} names no key: write s3://BUCKET/KEY"),
     }
 }

@@ -20,16 +20,18 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use admin_api::{
+    AddMember, GetGroup, PromoteMember, Refusal, RemoveMember, Service, TransferLeadership,
+};
 use anyhow::{Context, bail};
 use clap::Args;
-use node::config::{Config, Span};
+use node::config::{Config, Group, Span};
 use node::identity::Cluster;
 use serde_json::json;
 use wire::group::{GroupInfo, Member, MemberInfo, MemberRole};
 
 use super::Screen;
-use super::group::{Service, group_text};
-use crate::reach::Refusal;
+use super::group::group_text;
 
 /// Time between two checks of a replica that catches up.
 const LOOK_INTERVAL: Duration = Duration::from_millis(300);
@@ -87,7 +89,12 @@ fn waiting_member(
             screen.api.cluster()
         );
     }
-    let Some(place) = config.place(service.group())? else { return Ok(None) };
+
+    let group = match service {
+        Service::Om => Group::Om,
+        Service::Scm => Group::Scm,
+    };
+    let Some(place) = config.place(group)? else { return Ok(None) };
     if !place.is_joining {
         bail!(
             "{} is one of the first voters, which are members from the beginning; a node that is \
@@ -105,16 +112,15 @@ pub(super) async fn add(
     member: &Member,
     patience: &Patience,
 ) -> anyhow::Result<()> {
-    let group: GroupInfo = screen.api.get(&service.path()).await?;
+    let group = screen.api.call(GetGroup { group: service }).await?;
     if standing(&group, member)?.is_none() {
-        let body = serde_json::to_value(member).context("write the member")?;
-        screen.api.ask("POST", &format!("{}/members", service.path()), Some(body)).await?;
+        screen.api.call(AddMember { group: service, member: member.clone() }).await?;
         say(service, member, "added as a learner");
     }
     let began = tokio::time::Instant::now();
     let mut told = String::new();
     loop {
-        let group: GroupInfo = screen.api.get(&service.path()).await?;
+        let group = screen.api.call(GetGroup { group: service }).await?;
         let standing = standing(&group, member)?;
         let progress = match standing {
             Some(MemberInfo { role: MemberRole::Voter, .. }) => {
@@ -124,12 +130,13 @@ pub(super) async fn add(
             Some(info) => progress(&group, info),
             None => Progress::Away("not a member yet".to_owned()),
         };
+        let promote = PromoteMember { group: service, raft_id: member.raft_id };
         match progress {
-            Progress::Ready => match promote(screen, service, member.raft_id).await {
-                Ok(()) => continue,
+            Progress::Ready => match screen.api.call(promote).await {
+                Ok(_) => continue,
                 // It was a moment too early, or another change is under way.
-                Err(error) if is_conflict(&error) => {}
-                Err(error) => return Err(error),
+                Err(error) if error.is_conflict() => {}
+                Err(error) => return Err(error.into()),
             },
             Progress::Away(word) | Progress::Behind(word) if word != told => {
                 say(service, member, &word);
@@ -146,22 +153,21 @@ pub(super) async fn add(
                 member.raft_id,
                 patience.timeout.as_secs()
             );
-            return Err(Refusal { code: "unavailable".to_owned(), message }.into());
+            return Err(Refusal::new("unavailable", message).into());
         }
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
 }
 
 /// Finds the member in the group. It is an error if its raft id belongs to another incarnation.
-fn standing<'a>(group: &'a GroupInfo, member: &Member) -> anyhow::Result<Option<&'a MemberInfo>> {
+fn standing<'a>(group: &'a GroupInfo, member: &Member) -> Result<Option<&'a MemberInfo>, Refusal> {
     let found = group.members.iter().find(|info| info.member.raft_id == member.raft_id);
     if found.is_some_and(|info| info.member.incarnation != member.incarnation) {
         return Err(Refusal::conflict(format!(
             "{} has another member with raft id {}: make the node's files anew by `ferrozone \
              cluster add-node`",
             group.group, member.raft_id
-        ))
-        .into());
+        )));
     }
     Ok(found)
 }
@@ -183,18 +189,6 @@ fn progress(group: &GroupInfo, info: &MemberInfo) -> Progress {
     }
 }
 
-async fn promote(screen: &Screen, service: Service, raft_id: u64) -> anyhow::Result<()> {
-    screen
-        .api
-        .ask("POST", &format!("{}/members/{raft_id}/promote", service.path()), None)
-        .await
-        .map(drop)
-}
-
-fn is_conflict(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<Refusal>().is_some_and(Refusal::is_conflict)
-}
-
 /// Prints progress on standard error, because standard output is for the answer.
 fn say(service: Service, member: &Member, what: &str) {
     eprintln!("{}: {} (raft id {}): {what}", service.name(), member.node, member.raft_id);
@@ -207,8 +201,8 @@ pub(super) async fn remove(
     raft_id: u64,
     force: bool,
 ) -> anyhow::Result<()> {
-    let path = format!("{}/members/{raft_id}?force={force}", service.path());
-    screen.api.ask("DELETE", &path, None).await.map(drop)
+    screen.api.call(RemoveMember { group: service, raft_id, force }).await?;
+    Ok(())
 }
 
 /// Hands leadership to another voter, and waits until the new leader answers.
@@ -217,11 +211,10 @@ pub(super) async fn transfer(
     service: Service,
     raft_id: Option<u64>,
 ) -> anyhow::Result<()> {
-    let body = json!({ "raft_id": raft_id });
-    screen.api.ask("POST", &format!("{}/transfer", service.path()), Some(body)).await?;
+    screen.api.call(TransferLeadership { group: service, raft_id }).await?;
     let began = tokio::time::Instant::now();
     while began.elapsed() < LEADER_PATIENCE {
-        let group: GroupInfo = screen.api.get(&service.path()).await?;
+        let group = screen.api.call(GetGroup { group: service }).await?;
         // Only the leader knows how far the others are, and a new one needs a moment to learn it.
         let speaks_itself = group.leader == Some(group.raft_id)
             && group
@@ -255,7 +248,7 @@ pub(super) async fn add_node(
     let mut all = Vec::new();
     for service in [Service::Scm, Service::Om] {
         let Some(member) = waiting_member(screen, new, service)? else { continue };
-        let group: GroupInfo = screen.api.get(&service.path()).await?;
+        let group = screen.api.call(GetGroup { group: service }).await?;
         let is_old = |info: &&MemberInfo| old == Some(info.member.node.as_str());
         let lost: Vec<u64> =
             group.members.iter().filter(is_old).map(|info| info.member.raft_id).collect();
@@ -295,7 +288,7 @@ pub(super) async fn add_node(
 pub(super) async fn remove_node(screen: &Screen, node: &str, force: bool) -> anyhow::Result<()> {
     let mut found = Vec::new();
     for service in [Service::Scm, Service::Om] {
-        let group: GroupInfo = screen.api.get(&service.path()).await?;
+        let group = screen.api.call(GetGroup { group: service }).await?;
         if let Ok(member) = super::group::find(&group, node) {
             found.push((service, member.member.raft_id));
         }
@@ -304,7 +297,7 @@ pub(super) async fn remove_node(screen: &Screen, node: &str, force: bool) -> any
         let message = format!(
             "neither om nor scm has one member {node:?}: `ferrozone admin om members` lists them"
         );
-        return Err(Refusal { code: "not_found".to_owned(), message }.into());
+        return Err(Refusal::new("not_found", message).into());
     }
     for (service, raft_id) in found {
         remove(screen, service, raft_id, force).await?;
@@ -313,17 +306,10 @@ pub(super) async fn remove_node(screen: &Screen, node: &str, force: bool) -> any
 }
 
 async fn show_both(screen: &Screen) -> anyhow::Result<()> {
-    let mut answers = serde_json::Map::new();
-    let mut text = String::new();
-    for service in [Service::Om, Service::Scm] {
-        let answer = screen.api.ask("GET", &service.path(), None).await?;
-        if !text.is_empty() {
-            text.push('\n');
-        }
-        text.push_str(&group_text(&crate::reach::read(answer.clone())?));
-        answers.insert(service.name().to_owned(), answer);
-    }
-    screen.print(answers.into(), |_| Ok(text))
+    let om = screen.api.call(GetGroup { group: Service::Om }).await?;
+    let scm = screen.api.call(GetGroup { group: Service::Scm }).await?;
+    let text = format!("{}\n{}", group_text(&om), group_text(&scm));
+    screen.print(&json!({ "om": om, "scm": scm }), &text)
 }
 
 #[cfg(test)]
@@ -358,7 +344,7 @@ mod tests {
         assert!(standing(&group, &member).unwrap().is_some());
         member.incarnation = Uuid::from_u128(99);
         let error = standing(&group, &member).unwrap_err();
-        assert!(is_conflict(&error) && error.to_string().contains("raft id 1"), "{error}");
+        assert!(error.is_conflict() && error.to_string().contains("raft id 1"), "{error}");
         member.raft_id = 9;
         assert!(standing(&group, &member).unwrap().is_none());
     }

@@ -32,12 +32,13 @@ mod status;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use admin_api::{Client, ClusterStatus, Endpoint, Service};
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Serialize;
 use serde_json::Value;
 
-use crate::reach::{Api, EXIT_CODES, ReachArgs, read};
+use crate::reach::{EXIT_CODES, ReachArgs};
 
 /// Arguments of `ferrozone admin`.
 #[derive(Debug, Args)]
@@ -135,11 +136,11 @@ enum AdminCommand {
 
 /// Runs a command.
 pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
-    let screen = Screen { api: Api::find(&args.reach)?, is_json: args.reach.json };
+    let screen = Screen { api: args.reach.client()?, is_json: args.reach.json };
     match args.command {
         AdminCommand::Status { check } => return status::run(&screen, check).await,
         AdminCommand::Om(command) => group::run_om(&screen, command).await?,
-        AdminCommand::Scm(command) => group::run(&screen, group::Service::Scm, command).await?,
+        AdminCommand::Scm(command) => group::run(&screen, Service::Scm, command).await?,
         AdminCommand::AddNode { new, patience } => {
             membership::add_node(&screen, &new, None, &patience).await?;
         }
@@ -154,66 +155,54 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
         AdminCommand::Pipeline(command) => repair::run_pipeline(&screen, command).await?,
         AdminCommand::Repair => repair::run(&screen).await?,
         AdminCommand::Where { key, version_id } => {
-            locate::run(&screen, &key, version_id.as_deref()).await?;
+            locate::run(&screen, &key, version_id).await?;
         }
         AdminCommand::Lifecycle(command) => lifecycle::run(&screen, command).await?,
         AdminCommand::Access(command) => access::run(&screen, command).await?,
         AdminCommand::EncryptionKey(command) => encryption_key::run(&screen, command).await?,
         AdminCommand::Damage => damage::run(&screen).await?,
         AdminCommand::DeleteDamaged { key } => damage::delete(&screen, &key).await?,
-        AdminCommand::Get { path } => {
-            screen.print_json(&screen.api.ask("GET", &path, None).await?)?
-        }
+        AdminCommand::Get { path } => print_json(&screen.api.get_json(path).await?)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Describes the cluster: problems, the whole in a few lines, each datanode.
-pub(crate) fn glance(status: &admin::view::ClusterStatus) -> String {
+pub(crate) fn glance(status: &ClusterStatus) -> String {
     format!("{}\n{}", status::text(status), datanode::list_text(&status.datanodes))
 }
 
 /// The API, and the format in which its answers are shown.
 pub(crate) struct Screen {
-    pub(crate) api: Api,
+    pub(crate) api: Client,
     pub(crate) is_json: bool,
 }
 
 impl Screen {
-    /// Requests a path and shows the answer.
-    pub(crate) async fn show<T: serde::de::DeserializeOwned>(
+    /// Calls an endpoint and prints its response.
+    pub(crate) async fn show<E: Endpoint>(
         &self,
-        path: &str,
-        show: impl FnOnce(T) -> String,
+        request: E,
+        text: impl FnOnce(&E::Response) -> String,
     ) -> anyhow::Result<()> {
-        let answer = self.api.ask("GET", path, None).await?;
-        self.print(answer, |answer| Ok(show(read(answer)?)))
+        let response = self.api.call(request).await?;
+        self.print(&response, &text(&response))
     }
 
-    /// Prints an answer as JSON, or as the text that `text` makes of it.
-    pub(crate) fn print(
-        &self,
-        answer: Value,
-        text: impl FnOnce(Value) -> anyhow::Result<String>,
-    ) -> anyhow::Result<()> {
-        if self.is_json {
-            return self.print_json(&answer);
-        }
-        print_text(&text(answer)?)
+    /// Prints `text`, or with `--json` the response.
+    pub(crate) fn print(&self, response: &impl Serialize, text: &str) -> anyhow::Result<()> {
+        // Going through a `Value` sorts the keys of objects, as the API does.
+        if self.is_json { print_json(&serde_json::to_value(response)?) } else { print_text(text) }
     }
 
-    /// Reports that something was done. With `--json` it prints the answer instead.
-    pub(crate) fn done(&self, answer: &Value, text: &str) -> anyhow::Result<()> {
-        if self.is_json { self.print_json(answer) } else { print_text(&format!("{text}\n")) }
+    /// Reports in one line that something was done. With `--json` it prints the response instead.
+    pub(crate) fn done(&self, response: &impl Serialize, text: &str) -> anyhow::Result<()> {
+        self.print(response, &format!("{text}\n"))
     }
+}
 
-    /// Prints an answer as JSON.
-    pub(crate) fn print_json(&self, answer: &Value) -> anyhow::Result<()> {
-        print_text(&format!(
-            "{}\n",
-            serde_json::to_string_pretty(answer).context("print the answer")?
-        ))
-    }
+fn print_json(value: &Value) -> anyhow::Result<()> {
+    print_text(&format!("{value:#}\n"))
 }
 
 /// Prints to standard output. It is no failure if the reader has closed it (`| head`).
@@ -227,37 +216,10 @@ fn print_text(text: &str) -> anyhow::Result<()> {
     }
 }
 
-/// Escapes a part of a path or a value in a query, so that it cannot change the rest.
-pub(crate) fn escape(text: &str) -> String {
-    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
-}
-
-/// Returns a path with those query parameters that have a value.
-pub(crate) fn with_query(path: &str, parameters: &[(&str, Option<String>)]) -> String {
-    let given: Vec<String> = parameters
-        .iter()
-        .filter_map(|(name, value)| Some(format!("{name}={}", escape(value.as_ref()?))))
-        .collect();
-    if given.is_empty() { path.to_owned() } else { format!("{path}?{}", given.join("&")) }
-}
-
 /// Returns a value's JSON name as words in lower case: `in service` for `in_service`, and `closed`
 /// for `Closed`.
-pub(crate) fn word(value: &impl serde::Serialize) -> String {
+pub(crate) fn word(value: &impl Serialize) -> String {
     let word = serde_json::to_value(value).ok();
     let word = word.as_ref().and_then(Value::as_str).unwrap_or("?");
     word.replace('_', " ").to_lowercase()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_cannot_change_the_path() {
-        assert_eq!(escape("../scm?x=1"), "%2E%2E%2Fscm%3Fx%3D1");
-        let query = [("a", None), ("key", Some("a b&c".to_owned())), ("max", Some("5".to_owned()))];
-        assert_eq!(with_query("/p", &query), "/p?key=a%20b%26c&max=5");
-        assert_eq!(with_query("/p", &query[..1]), "/p");
-    }
 }

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 
 use clap::Subcommand;
 use wire::ids::DatanodeId;
-use wire::operator::{CopyInfo, DatanodeInfo, PipelineInfo, RepairInfo};
+use wire::operator::{CopyInfo, GetRepair, ListDatanodes, ListPipelines, PipelineInfo, RepairInfo};
 
 use super::Screen;
-use crate::reach::read;
 use crate::show::{count, fields, replica_count, short, size, table};
 
 #[derive(Debug, Subcommand)]
@@ -21,7 +20,7 @@ type Names = BTreeMap<DatanodeId, String>;
 
 /// Returns the names of the datanodes, because answers contain only their ids.
 async fn names(screen: &Screen) -> anyhow::Result<Names> {
-    let all: Vec<DatanodeInfo> = screen.api.get("/api/v1/datanodes").await?;
+    let all = screen.api.call(ListDatanodes {}).await?;
     Ok(all.into_iter().map(|datanode| (datanode.datanode.id, datanode.node)).collect())
 }
 
@@ -31,9 +30,8 @@ fn name(names: &Names, id: &DatanodeId) -> String {
 
 pub(super) async fn run_pipeline(screen: &Screen, command: PipelineCommand) -> anyhow::Result<()> {
     let PipelineCommand::List = command;
-    let answer = screen.api.ask("GET", "/api/v1/pipelines", None).await?;
     let names = names(screen).await?;
-    screen.print(answer, |answer| Ok(pipelines_text(&read::<Vec<PipelineInfo>>(answer)?, &names)))
+    screen.show(ListPipelines {}, |pipelines| pipelines_text(pipelines, &names)).await
 }
 
 fn pipelines_text(pipelines: &[PipelineInfo], names: &Names) -> String {
@@ -51,9 +49,8 @@ fn pipelines_text(pipelines: &[PipelineInfo], names: &Names) -> String {
 }
 
 pub(super) async fn run(screen: &Screen) -> anyhow::Result<()> {
-    let answer = screen.api.ask("GET", "/api/v1/repair", None).await?;
     let names = names(screen).await?;
-    screen.print(answer, |answer| Ok(repair_text(&read(answer)?, &names)))
+    screen.show(GetRepair {}, |repair| repair_text(repair, &names)).await
 }
 
 fn repair_text(repair: &RepairInfo, names: &Names) -> String {

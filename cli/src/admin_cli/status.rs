@@ -2,12 +2,11 @@
 
 use std::process::ExitCode;
 
-use admin::view::{ClusterStatus, Severity};
+use admin_api::{ClusterStatus, GetStatus, Severity};
 use wire::group::{GroupInfo, MemberRole};
 use wire::operator::LivenessInfo;
 
 use super::Screen;
-use crate::reach::read;
 use crate::show::{count, fields, printable, replicas, size, time};
 
 /// Exit code of `--check` if there are only warnings.
@@ -16,14 +15,13 @@ const EXIT_WARNING: u8 = 10;
 const EXIT_CRITICAL: u8 = 11;
 
 pub(super) async fn run(screen: &Screen, check: bool) -> anyhow::Result<ExitCode> {
-    let answer = screen.api.ask("GET", "/api/v1/status", None).await?;
-    let status: ClusterStatus = read(answer.clone())?;
+    let status = screen.api.call(GetStatus {}).await?;
     let code = match status.problems.first().map(|problem| problem.severity) {
         Some(Severity::Critical) if check => ExitCode::from(EXIT_CRITICAL),
         Some(Severity::Warning) if check => ExitCode::from(EXIT_WARNING),
         _ => ExitCode::SUCCESS,
     };
-    screen.print(answer, |_| Ok(text(&status)))?;
+    screen.print(&status, &text(&status))?;
     Ok(code)
 }
 
@@ -142,7 +140,7 @@ fn joined(parts: &[(u64, &str)]) -> String {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use admin::view::Problem;
+    use admin_api::Problem;
     use uuid::Uuid;
     use wire::group::{Member, MemberInfo};
 

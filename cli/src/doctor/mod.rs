@@ -14,11 +14,12 @@ mod network;
 
 use std::process::ExitCode;
 
+use admin_api::GetStatus;
 use clap::Args;
 use node::config::Config;
 use serde::Serialize;
 
-use crate::reach::{Api, ReachArgs};
+use crate::reach::ReachArgs;
 use crate::show::printable;
 
 const EXAMPLES: &str = "\
@@ -97,8 +98,8 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
     if args.reach.config.is_none() {
         config.data_dir = args.reach.data_dir.clone();
     }
-    let is_running = match Api::find(&args.reach) {
-        Ok(api) => api.ask("GET", "/api/v1/status", None).await.is_ok(),
+    let is_running = match args.reach.client() {
+        Ok(api) => api.call(GetStatus {}).await.is_ok(),
         Err(_) => false,
     };
     let mut findings = vec![machine::files(&config), machine::open_files(&config)];

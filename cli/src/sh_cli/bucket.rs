@@ -1,17 +1,16 @@
 //! `ferrozone sh bucket`: creates, lists, changes and deletes buckets of any volume.
 
-use admin::view::Page;
+use admin_api::{CreateBucket, DeleteBucket, GetBucket, ListBuckets, SetBucketQuota};
 use anyhow::bail;
 use clap::Subcommand;
-use serde_json::{Value, json};
 use wire::clock::{self, UnixMs};
+use wire::om::UserId;
 use wire::operator::{NamespaceBucket, Quota};
 
 use super::volume::short_owner;
-use super::{ClearArgs, QuotaArgs, parts, shown, used};
+use super::{ClearArgs, QuotaArgs, parse_bucket, parse_volume, used};
+use crate::admin_cli::Screen;
 use crate::admin_cli::container::{PageArgs, more};
-use crate::admin_cli::{Screen, escape, with_query};
-use crate::reach::read;
 use crate::show::{ago, bound, fields, replicas, size, table, time};
 
 #[derive(Debug, Subcommand)]
@@ -70,34 +69,23 @@ pub(super) enum BucketCommand {
 pub(super) async fn run(screen: &Screen, command: BucketCommand) -> anyhow::Result<()> {
     match command {
         BucketCommand::Create { bucket, user, quota } => {
-            let [volume, name] = parts(&bucket)?;
-            let body =
-                json!({ "name": name, "owner": user, "quota": quota.over(Quota::default()) });
-            screen.api.ask("POST", &buckets_path(&volume), Some(body)).await?;
-            info(screen, &volume, &name).await
+            let (volume, name) = parse_bucket(&bucket)?;
+            let (owner, quota) = (user.map(UserId), quota.over(Quota::default()));
+            screen.api.call(CreateBucket { volume, name, owner, quota, source: None }).await?;
+            info(screen, &bucket).await
         }
-        BucketCommand::List { volume, page } => {
-            let [volume] = parts(&volume)?;
-            let now_ms = clock::now_ms();
+        BucketCommand::List { volume, page: PageArgs { after, max } } => {
+            let request = ListBuckets { volume: parse_volume(&volume)?, after, max };
             screen
-                .show(
-                    &with_query(&buckets_path(&volume), &page.query()),
-                    |page: Page<NamespaceBucket>| {
-                        format!("{}{}", list_text(&page.items, now_ms), more(&page.next))
-                    },
-                )
+                .show(request, |page| list_text(&page.items, clock::now_ms()) + &more(&page.next))
                 .await
         }
-        BucketCommand::Info { bucket } => {
-            let [volume, name] = parts(&bucket)?;
-            info(screen, &volume, &name).await
-        }
+        BucketCommand::Info { bucket } => info(screen, &bucket).await,
         BucketCommand::Link { source, link } => {
-            let [volume, name] = parts(&link)?;
-            let source: [String; 2] = parts(&source)?;
-            let body = json!({ "name": name, "source": source });
-            screen.api.ask("POST", &buckets_path(&volume), Some(body)).await?;
-            info(screen, &volume, &name).await
+            let (volume, name) = parse_bucket(&link)?;
+            let (source, quota) = (Some(parse_bucket(&source)?), Quota::default());
+            screen.api.call(CreateBucket { volume, name, owner: None, quota, source }).await?;
+            info(screen, &link).await
         }
         BucketCommand::Setquota { bucket, quota } => {
             if quota.is_empty() {
@@ -109,35 +97,29 @@ pub(super) async fn run(screen: &Screen, command: BucketCommand) -> anyhow::Resu
             change_quota(screen, &bucket, |current| which.from(current)).await
         }
         BucketCommand::Delete { bucket } => {
-            let [volume, name] = parts(&bucket)?;
-            let answer = screen.api.ask("DELETE", &path(&volume, &name), None).await?;
-            screen.done(&answer, &format!("Bucket {volume}/{name} is deleted."))
+            let (volume, bucket) = parse_bucket(&bucket)?;
+            let text = format!("Bucket {volume}/{bucket} is deleted.");
+            screen.api.call(DeleteBucket { volume, bucket }).await?;
+            screen.done(&(), &text)
         }
     }
 }
 
-fn buckets_path(volume: &str) -> String {
-    format!("/api/v1/volumes/{}/buckets", escape(volume))
-}
-
-fn path(volume: &str, name: &str) -> String {
-    format!("{}/{}", buckets_path(volume), escape(name))
-}
-
-async fn info(screen: &Screen, volume: &str, name: &str) -> anyhow::Result<()> {
-    shown(screen, &path(volume, name), |answer: Value| Ok(info_text(&read(answer)?))).await
+async fn info(screen: &Screen, address: &str) -> anyhow::Result<()> {
+    let (volume, bucket) = parse_bucket(address)?;
+    screen.show(GetBucket { volume, bucket }, info_text).await
 }
 
 async fn change_quota(
     screen: &Screen,
-    bucket: &str,
+    address: &str,
     change: impl FnOnce(Quota) -> Quota,
 ) -> anyhow::Result<()> {
-    let [volume, name] = parts(bucket)?;
-    let current: NamespaceBucket = screen.api.get(&path(&volume, &name)).await?;
-    let body = serde_json::to_value(change(current.quota))?;
-    screen.api.ask("PUT", &format!("{}/quota", path(&volume, &name)), Some(body)).await?;
-    info(screen, &volume, &name).await
+    let (volume, bucket) = parse_bucket(address)?;
+    let current =
+        screen.api.call(GetBucket { volume: volume.clone(), bucket: bucket.clone() }).await?;
+    screen.api.call(SetBucketQuota { volume, bucket, quota: change(current.quota) }).await?;
+    info(screen, address).await
 }
 
 fn source(bucket: &NamespaceBucket) -> Option<String> {
@@ -199,7 +181,6 @@ fn info_text(bucket: &NamespaceBucket) -> String {
 #[cfg(test)]
 mod tests {
     use wire::names::BucketName;
-    use wire::om::UserId;
 
     use super::*;
 

@@ -12,6 +12,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use admin_api::Refusal;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use futures_util::TryStreamExt;
@@ -29,7 +30,7 @@ use wire::names::S3_VOLUME;
 use self::versions::{Choice, PlaceArgs};
 use super::parts;
 use crate::fresh_file::FreshFile;
-use crate::reach::{ReachArgs, Refusal, authority, certified_name};
+use crate::reach::{ReachArgs, authority, certified_name};
 use crate::s3_cli::write_out;
 use crate::show::{fields, size, table};
 
@@ -246,7 +247,7 @@ fn refused(error: s3_client::Error) -> anyhow::Error {
         503 => "unavailable",
         _ => "",
     };
-    Refusal { code: code.to_owned(), message: error.to_string() }.into()
+    Refusal::new(code, error.to_string()).into()
 }
 
 fn seen_bucket([volume, bucket]: [String; 2]) -> anyhow::Result<String> {

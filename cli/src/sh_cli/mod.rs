@@ -16,11 +16,11 @@ use std::process::ExitCode;
 use anyhow::bail;
 use clap::{Args, Subcommand};
 use node::config::Size;
-use serde_json::Value;
+use wire::names::BucketName;
 use wire::operator::Quota;
 
 use crate::admin_cli::Screen;
-use crate::reach::{Api, EXIT_CODES, ReachArgs};
+use crate::reach::{EXIT_CODES, ReachArgs};
 
 /// Arguments of `ferrozone sh`.
 #[derive(Debug, Args)]
@@ -51,7 +51,7 @@ pub(crate) async fn run(args: ShArgs) -> anyhow::Result<ExitCode> {
         key::run(&args.reach, command).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    let screen = Screen { api: Api::find(&args.reach)?, is_json: args.reach.json };
+    let screen = Screen { api: args.reach.client()?, is_json: args.reach.json };
     match args.command {
         ShCommand::Volume(command) => volume::run(&screen, command).await?,
         ShCommand::Bucket(command) => bucket::run(&screen, command).await?,
@@ -70,6 +70,18 @@ fn parts<const N: usize>(address: &str) -> anyhow::Result<[String; N]> {
         bail!("{address:?} is no address here: write {}", FORMS[N - 1]);
     }
     Ok(parts)
+}
+
+/// Parses `/VOLUME`.
+fn parse_volume(address: &str) -> anyhow::Result<BucketName> {
+    let [volume] = parts(address)?;
+    Ok(BucketName::new(&volume)?)
+}
+
+/// Parses `/VOLUME/BUCKET`.
+fn parse_bucket(address: &str) -> anyhow::Result<(BucketName, BucketName)> {
+    let [volume, bucket] = parts(address)?;
+    Ok((BucketName::new(&volume)?, BucketName::new(&bucket)?))
 }
 
 /// Quotas on the command line, with Ozone's names.
@@ -127,16 +139,6 @@ fn used(used: String, bound: Option<String>) -> String {
         Some(bound) => format!("{used} of {bound}"),
         None => format!("{used}, no bound"),
     }
-}
-
-/// Shows a volume or bucket, for example after it was changed.
-async fn shown(
-    screen: &Screen,
-    path: &str,
-    text: impl FnOnce(Value) -> anyhow::Result<String>,
-) -> anyhow::Result<()> {
-    let answer = screen.api.ask("GET", path, None).await?;
-    screen.print(answer, text)
 }
 
 #[cfg(test)]

@@ -1,16 +1,15 @@
 //! `ferrozone sh volume`: creates, lists, changes and deletes volumes.
 
-use admin::view::Page;
+use admin_api::{CreateVolume, DeleteVolume, GetVolume, ListVolumes, SetVolume};
 use anyhow::bail;
 use clap::Subcommand;
-use serde_json::{Value, json};
 use wire::clock::{self, UnixMs};
-use wire::operator::VolumeInfo;
+use wire::om::UserId;
+use wire::operator::{Quota, VolumeInfo};
 
-use super::{ClearArgs, QuotaArgs, parts, shown, used};
+use super::{ClearArgs, QuotaArgs, parse_volume, used};
+use crate::admin_cli::Screen;
 use crate::admin_cli::container::{PageArgs, more};
-use crate::admin_cli::{Screen, escape, with_query};
-use crate::reach::read;
 use crate::show::{ago, bound, fields, size, table, time};
 
 #[derive(Debug, Subcommand)]
@@ -71,27 +70,21 @@ pub(super) enum VolumeCommand {
 pub(super) async fn run(screen: &Screen, command: VolumeCommand) -> anyhow::Result<()> {
     match command {
         VolumeCommand::Create { volume, user, quota } => {
-            let [name] = parts(&volume)?;
-            let body =
-                json!({ "name": name, "owner": user, "quota": quota.over(Default::default()) });
-            screen.api.ask("POST", "/api/v1/volumes", Some(body)).await?;
-            info(screen, &name).await
+            let (owner, quota) = (user.map(UserId), quota.over(Quota::default()));
+            screen.api.call(CreateVolume { name: parse_volume(&volume)?, owner, quota }).await?;
+            info(screen, &volume).await
         }
-        VolumeCommand::List { user, page } => {
-            let [after, max] = page.query();
-            let path = with_query("/api/v1/volumes", &[("owner", user), after, max]);
-            let now_ms = clock::now_ms();
+        VolumeCommand::List { user, page: PageArgs { after, max } } => {
+            let request = ListVolumes { owner: user.map(UserId), after, max };
             screen
-                .show(&path, |page: Page<VolumeInfo>| {
-                    format!("{}{}", list_text(&page.items, now_ms), more(&page.next))
-                })
+                .show(request, |page| list_text(&page.items, clock::now_ms()) + &more(&page.next))
                 .await
         }
-        VolumeCommand::Info { volume } => info(screen, &parts::<1>(&volume)?[0]).await,
-        VolumeCommand::Update { volume, user } => {
-            let [name] = parts(&volume)?;
-            screen.api.ask("PUT", &path(&name), Some(json!({ "owner": user }))).await?;
-            info(screen, &name).await
+        VolumeCommand::Info { volume } => info(screen, &volume).await,
+        VolumeCommand::Update { volume: address, user } => {
+            let volume = parse_volume(&address)?;
+            screen.api.call(SetVolume { volume, owner: Some(UserId(user)), quota: None }).await?;
+            info(screen, &address).await
         }
         VolumeCommand::Setquota { volume, quota } => {
             if quota.is_empty() {
@@ -103,31 +96,26 @@ pub(super) async fn run(screen: &Screen, command: VolumeCommand) -> anyhow::Resu
             change_quota(screen, &volume, |current| which.from(current)).await
         }
         VolumeCommand::Delete { volume } => {
-            let [name] = parts(&volume)?;
-            let answer = screen.api.ask("DELETE", &path(&name), None).await?;
-            screen.done(&answer, &format!("Volume {name} is deleted."))
+            let name = parse_volume(&volume)?;
+            screen.api.call(DeleteVolume { volume: name.clone() }).await?;
+            screen.done(&(), &format!("Volume {name} is deleted."))
         }
     }
 }
 
-fn path(name: &str) -> String {
-    format!("/api/v1/volumes/{}", escape(name))
-}
-
-async fn info(screen: &Screen, name: &str) -> anyhow::Result<()> {
-    shown(screen, &path(name), |answer: Value| Ok(info_text(&read(answer)?))).await
+async fn info(screen: &Screen, address: &str) -> anyhow::Result<()> {
+    screen.show(GetVolume { volume: parse_volume(address)? }, info_text).await
 }
 
 async fn change_quota(
     screen: &Screen,
-    volume: &str,
-    change: impl FnOnce(wire::operator::Quota) -> wire::operator::Quota,
+    address: &str,
+    change: impl FnOnce(Quota) -> Quota,
 ) -> anyhow::Result<()> {
-    let [name] = parts(volume)?;
-    let current: VolumeInfo = screen.api.get(&path(&name)).await?;
-    let body = json!({ "quota": change(current.quota) });
-    screen.api.ask("PUT", &path(&name), Some(body)).await?;
-    info(screen, &name).await
+    let volume = parse_volume(address)?;
+    let current = screen.api.call(GetVolume { volume: volume.clone() }).await?;
+    screen.api.call(SetVolume { volume, owner: None, quota: Some(change(current.quota)) }).await?;
+    info(screen, address).await
 }
 
 fn list_text(volumes: &[VolumeInfo], now_ms: UnixMs) -> String {
@@ -169,8 +157,6 @@ fn info_text(volume: &VolumeInfo) -> String {
 
 #[cfg(test)]
 mod tests {
-    use wire::om::UserId;
-    use wire::operator::Quota;
 
     use super::*;
 

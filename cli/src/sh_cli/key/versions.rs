@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 
+use admin_api::Refusal;
 use anyhow::{Context, bail};
 use clap::Args;
 use futures_util::stream::{self, StreamExt};
@@ -26,7 +27,6 @@ use serde_json::json;
 use wire::names::S3_VOLUME;
 
 use super::{print, print_json, refused, seen_bucket, seen_key};
-use crate::reach::Refusal;
 use crate::sh_cli::parts;
 use crate::show::{count, counter, printable, size, table};
 
@@ -467,7 +467,7 @@ pub(super) async fn restore(
     bar.finish_and_clear();
     if is_empty {
         let message = format!("{} has no versions", address(bucket, &place.key));
-        return Err(Refusal { code: "not_found".to_owned(), message }.into());
+        return Err(Refusal::new("not_found", message).into());
     }
     match is_json {
         true => print_json(&serde_json::to_value(&report)?)?,

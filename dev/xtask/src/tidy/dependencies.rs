@@ -56,7 +56,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "meta",
             "scm",
             "gateway",
-            "admin",
+            "admin-api",
             "node",
             "http-client",
             "s3-client",

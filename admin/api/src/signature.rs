@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   GET /api/v1/challenge -> 16 random bytes that this process drew at its start, in hexadecimal
-//!   authorization: Ferrozone cluster=<id>,time=<Unix ms>,nonce=<16 bytes>,digest=<SHA-256 of the body>,
-//!                  challenge=<as answered>,mac=<HMAC-SHA256>
+//!   authorization: Ferrozone cluster=<id>,time=<Unix ms>,nonce=<16 bytes>,
+//!                  digest=<SHA-256 of the body>,challenge=<as answered>,mac=<HMAC-SHA256>
 //! ```
 //!
 //! The HMAC covers cluster id, method, path with query, digest, time, nonce and challenge. Bytes

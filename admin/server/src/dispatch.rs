@@ -42,7 +42,7 @@ pub fn api_router(operators: Arc<Operators>) -> Router {
     for route in crate::all_routes().map(Arc::new) {
         let path = route.operation.path;
         let method = route.operation.method.clone().try_into().expect("a standard method");
-        let handler = |State(operators): State<Arc<Operators>>, parameters, request: Request| async move {
+        let handler = |operators: State<Arc<Operators>>, parameters, request: Request| async move {
             let (method, uri) = (request.method().clone(), request.uri().clone());
             serve(&route, &operators, parameters, request).await.inspect_err(|error| {
                 tracing::debug!(%method, path = uri.path(), %error, "refused an operator's call");

@@ -28,10 +28,10 @@ where
     type Future = F;
 }
 
+type ResponseFuture<'a> = BoxFuture<'a, ApiResult<Response>>;
 /// Decodes a request from its fields and starts its handler.
-type ErasedHandler = dyn Fn(&Operators, Value) -> serde_json::Result<BoxFuture<'_, ApiResult<Response>>>
-    + Send
-    + Sync;
+type ErasedHandler =
+    dyn Fn(&Operators, Value) -> serde_json::Result<ResponseFuture<'_>> + Send + Sync;
 
 /// An endpoint with its handler. It is not generic, so the code that serves it is compiled once.
 pub(crate) struct Route {

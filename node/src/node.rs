@@ -36,6 +36,8 @@ use crate::{data_dir, mount_check, s3};
 type ServerTask = JoinHandle<io::Result<()>>;
 
 /// A running node. Dropping it closes its ports, but only [`Node::shutdown`] stops it in order.
+///
+/// A process can start only one node, because the node installs the global recorder of metrics.
 pub struct Node {
     config: Config,
     cluster: Cluster,

@@ -6,18 +6,13 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bytes::Bytes;
-use client::http::tls::{Stream, Tls, TlsFiles};
+use client::http::tls::{Tls, TlsFiles};
 use futures_util::future::join_all;
-use http::header::{DATE, HOST};
-use http_body_util::Empty;
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
+use http::header::DATE;
 use node::Endpoints;
 use node::config::{Config, MetaNode};
 use node::files::read_json;
 use s3_client::{Credentials, S3Client};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::Finding;
@@ -77,30 +72,30 @@ async fn peer(config: &Config, node: &MetaNode) -> Finding {
 
 /// Returns the time that a node shows, in seconds since 1970.
 async fn time_of(config: &Config, node: &MetaNode) -> io::Result<Option<i64>> {
-    let stream = TcpStream::connect((node.address.host(), node.address.port())).await?;
+    let mut settings = http_client::Config::default();
     let internal = &config.internal;
-    let stream = match (internal.tls, &internal.certificate, &internal.key) {
-        (true, Some(certificate), Some(key)) => {
-            let files = TlsFiles {
-                certificate: certificate.clone(),
-                key: key.clone(),
-                authority: internal.ca.clone(),
-            };
-            let tls = Tls::open(files)
-                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-            tls.connect(node.address.host(), stream).await?
-        }
-        _ => Stream::Plain(stream),
-    };
-    let (mut sender, connection) =
-        handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    let driven = tokio::spawn(connection);
-    let request =
-        http::Request::get("/").header(HOST, node.address.as_str()).body(Empty::<Bytes>::new());
-    let answer = sender.send_request(request.map_err(io::Error::other)?).await;
-    driven.abort();
-    let answer = answer.map_err(io::Error::other)?;
-    let time = answer.headers().get(DATE).and_then(|time| time.to_str().ok());
+    if let (true, Some(certificate), Some(key)) =
+        (internal.tls, &internal.certificate, &internal.key)
+    {
+        let files = TlsFiles {
+            certificate: certificate.clone(),
+            key: key.clone(),
+            authority: internal.ca.clone(),
+        };
+        let tls =
+            Tls::open(files).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        settings.tls = Some(tls);
+    }
+
+    let scheme = if settings.tls.is_some() { "https" } else { "http" };
+    let endpoint = format!("{scheme}://{}", node.address).parse().map_err(io::Error::other)?;
+    let client = http_client::Client::new(endpoint, settings);
+    let response = client.send(http::Request::default()).await.map_err(|error| match error {
+        http_client::Error::Connect { source, .. } => source,
+        other => io::Error::other(other.reason()),
+    })?;
+
+    let time = response.head.headers.get(DATE).and_then(|time| time.to_str().ok());
     Ok(time
         .and_then(|time| jiff::fmt::rfc2822::parse(time).ok())
         .map(|time| time.timestamp().as_second()))

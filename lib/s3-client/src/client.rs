@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::{HeaderMap, HeaderValue, Method, Request};
 use http_body_util::BodyExt;
@@ -171,7 +171,14 @@ impl S3Client {
             *request.method_mut() = Method::HEAD;
             self.inner.http.send(request)
         });
-        try_join_all(probes).await?;
+
+        for result in join_all(probes).await {
+            match result {
+                // A server may close connections of strangers. They are opened again when needed.
+                Ok(_) | Err(http_client::Error::Transport(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
         Ok(())
     }
 

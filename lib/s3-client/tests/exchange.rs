@@ -119,17 +119,20 @@ async fn requests_share_a_kept_connection() {
     let stored = client.put_object("b", "k", Payload::from(b"body".as_slice())).await.unwrap();
     assert_eq!(stored.etag(), Some("\"e\""));
     assert_eq!(client.get_object("b", "k").await.unwrap().bytes(100).await.unwrap(), "hello");
-    assert_eq!(client.get_object("b", "k").await.unwrap().drain().await.unwrap(), 5);
+    for _ in 0..16 {
+        assert_eq!(client.get_object("b", "k").await.unwrap().drain().await.unwrap(), 5);
+    }
     let seen = server.seen();
-    assert!(seen.iter().all(|request| request.connection == 0), "{seen:?}");
+    // The pool may open a spare connection while the last one is on its way back.
+    assert!(seen.iter().all(|request| request.connection < 4), "{seen:?}");
     assert_eq!(seen[0].body, b"body");
     assert!(seen[0].head.starts_with("put /b/k http/1.1"));
     assert!(seen[0].head.contains("signedheaders=host;x-amz-content-sha256;x-amz-date"));
 }
 
 #[tokio::test]
-async fn dropped_response_closes_its_connection() {
-    let server = Server::start(|_| Act::Answer(HELLO)).await;
+async fn dropped_unfinished_response_closes_its_connection() {
+    let server = Server::start(|number| Act::Answer(if number == 0 { SHORT } else { HELLO })).await;
     let client = S3Client::new(server.config());
     drop(client.get_object("b", "k").await.unwrap());
     client.get_object("b", "k").await.unwrap().drain().await.unwrap();
@@ -137,20 +140,36 @@ async fn dropped_response_closes_its_connection() {
 }
 
 #[tokio::test]
-async fn connections_stay_within_the_limit() {
+async fn request_beyond_the_limit_waits_until_a_response_is_read() {
     let server = Server::start(|_| Act::Answer(HELLO)).await;
     let client = S3Client::new(server.config());
-    let mut tasks = Vec::new();
-    for _ in 0..16 {
-        let client = client.clone();
-        tasks.push(tokio::spawn(async move {
-            client.get_object("b", "k").await.unwrap().drain().await.unwrap()
-        }));
-    }
-    for task in tasks {
-        assert_eq!(task.await.unwrap(), 5);
-    }
-    assert!(server.seen().iter().all(|request| request.connection < 2));
+    let first = client.get_object("b", "k").await.unwrap();
+    let _second = client.get_object("b", "k").await.unwrap();
+
+    let mut third = Box::pin(client.get_object("b", "k"));
+    let moment = std::time::Duration::from_millis(50);
+    assert!(tokio::time::timeout(moment, &mut third).await.is_err());
+    assert_eq!(server.seen().len(), 2);
+
+    first.drain().await.unwrap();
+    assert_eq!(third.await.unwrap().drain().await.unwrap(), 5);
+}
+
+#[tokio::test]
+async fn connection_is_not_used_again_after_a_large_body_was_refused() {
+    let server = Server::start(|number| Act::Answer(if number == 0 { BUSY } else { OK })).await;
+    let client = S3Client::new(Config { attempts: 2, ..server.config() });
+    client.put_object("b", "k", Payload::from(vec![0; 1 << 20])).await.unwrap();
+    assert_eq!(server.seen()[1].connection, 1);
+}
+
+#[tokio::test]
+async fn https_without_an_authority_sends_nothing() {
+    let server = Server::start(|_| Act::Answer(OK)).await;
+    let endpoint = server.endpoint.replace("http:", "https:").parse().unwrap();
+    let client = S3Client::new(Config { endpoint, ..server.config() });
+    assert!(matches!(client.head_bucket("b").await, Err(Error::Connect { .. })));
+    assert!(server.seen().is_empty());
 }
 
 #[tokio::test]

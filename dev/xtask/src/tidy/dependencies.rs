@@ -17,7 +17,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("platform", &[]),
     ("http-client", &[]),
     ("consensus", &["wire", "platform"]),
-    ("client", &["wire", "platform"]),
+    ("client", &["wire", "platform", "http-client"]),
     ("peers", &["wire", "platform", "consensus", "client"]),
     ("auth", &["wire"]),
     ("scm", &["wire", "platform", "client", "consensus"]),

@@ -47,7 +47,7 @@ use super::frame::{
 };
 use super::replica_stream::{pieces_of, replica_of};
 use super::rpc::{decode_outcome, encode_outcome, only_failure};
-use super::transport::{Reply, Transport, in_parts, whole};
+use super::transport::{Reply, Transport, in_parts};
 use super::upload::{Target, next_run};
 use super::{
     BODY_IDLE_DEADLINE, DRAIN_DEADLINE, PING_PATH, READ_IDLE_DEADLINE, READ_PATH, REPLICA_PATH,
@@ -88,7 +88,7 @@ impl DatanodeStub {
     /// Sends a request and returns the streamed answer. Reads have no effect, so any failed one may
     /// be tried again.
     async fn ask(&self, path: &str, message: Bytes) -> Result<Reply, Failure> {
-        let body = whole(encode_head(&message));
+        let body = http_client::full(encode_head(&message));
         let digest = body_digest(&message);
         let sent = self.transport.send(&self.peer, Method::POST, path, &digest, body);
         let reply =

@@ -14,7 +14,7 @@
 //! * `rpc`: calls with one message in each direction. `upload`: streams that a service receives.
 //!   `block_stream`, `replica_stream`: the streams that a datanode receives and sends. `frame`: the
 //!   frames of these streams.
-//! * `transport`, `connect`: the calling side. `exchange`, `serve`, `lobby`, `seats`: the serving
+//! * `transport`: the calling side. `exchange`, `serve`, `lobby`, `seats`: the serving
 //!   side.
 //! * `throttle`: limits wrong signatures on the ports of users and operators.
 //!
@@ -28,7 +28,6 @@
 
 mod auth;
 mod block_stream;
-mod connect;
 mod exchange;
 mod frame;
 mod lobby;

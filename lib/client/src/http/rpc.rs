@@ -27,7 +27,7 @@ use wire::status::{Failure, Status};
 
 use super::auth::Verifier;
 use super::exchange::Exchange;
-use super::transport::{Transport, whole};
+use super::transport::Transport;
 use super::{GATEWAY_PATH, OM_PATH, OM_RELAY_PATH, RPC_DEADLINE, SCM_PATH, SCM_RELAY_PATH};
 use crate::service::{CallError, GatewayService, OmService, ScmService};
 
@@ -202,8 +202,9 @@ async fn exchange(
     }
     let exchange = async {
         let digest = body_digest(&request);
-        let response =
-            transport.send(peer, Method::POST, path, &digest, whole(Bytes::from(request))).await?;
+        let response = transport
+            .send(peer, Method::POST, path, &digest, http_client::full(Bytes::from(request)))
+            .await?;
         response.collect(RPC_BYTES_MAX).await
     };
     let late = |_| Failure::new(Status::Unknown, format!("no answer from {peer} in time"));

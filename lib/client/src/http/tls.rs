@@ -25,19 +25,20 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
+use http_client::ClientTls;
 use parking_lot::{Mutex, RwLock};
 use platform::task;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{
     self, CipherSuite, ClientConfig, ProtocolVersion, RootCertStore, ServerConfig, crypto,
 };
-use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+use tokio_rustls::{TlsAcceptor, TlsStream};
 
 /// How long a handshake may take. It needs two round trips and some arithmetic, so a slower client
 /// is probably hostile.
@@ -151,55 +152,12 @@ impl Tls {
             timeout(HANDSHAKE_DEADLINE, acceptor.accept(stream)).await.map_err(|_| late())??;
         Ok(Stream::Secure(Box::new(TlsStream::Server(stream))))
     }
+}
 
-    /// Makes the TLS handshake with the node named `host`.
-    pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<Stream> {
+impl ClientTls for Tls {
+    fn config(&self) -> io::Result<Arc<ClientConfig>> {
         let config = self.current.read().client.clone();
-        let config = config
-            .ok_or_else(|| io::Error::other("no authority is configured to check peers by"))?;
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let shaken = TlsConnector::from(config).connect(name, stream);
-        let stream = timeout(HANDSHAKE_DEADLINE, shaken).await.map_err(|_| late())??;
-        Ok(Stream::Secure(Box::new(TlsStream::Client(stream))))
-    }
-}
-
-/// The authorities that a caller without a certificate trusts. The tools of operators and users are
-/// such callers.
-#[derive(Clone)]
-pub struct Trust(Arc<ClientConfig>);
-
-impl Trust {
-    /// Trusts certificates that the authorities in a PEM file have signed, and no others.
-    pub fn open(authorities: &PathBuf) -> Result<Self, TlsError> {
-        let no_authority =
-            |reason: String| TlsError::NoAuthority { path: authorities.clone(), reason };
-        let mut roots = RootCertStore::empty();
-        let (added, refused) = roots.add_parsable_certificates(certificates(authorities)?);
-        if added == 0 {
-            return Err(no_authority(format!("none of its {refused} certificates can be used")));
-        }
-        let provider = Arc::new(crypto::ring::default_provider());
-        let builder =
-            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| no_authority(error.to_string()))?;
-        let mut config = builder.with_root_certificates(roots).with_no_client_auth();
-        config.alpn_protocols = vec![ALPN.to_vec()];
-        Ok(Self(Arc::new(config)))
-    }
-
-    /// Makes the TLS handshake with the server named `host`.
-    pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<Stream> {
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let shaken = TlsConnector::from(self.0.clone()).connect(name, stream);
-        let stream = timeout(HANDSHAKE_DEADLINE, shaken).await.map_err(|_| late())??;
-        Ok(Stream::Secure(Box::new(TlsStream::Client(stream))))
-    }
-}
-
-impl std::fmt::Debug for Trust {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Trust")
+        config.ok_or_else(|| io::Error::other("no authority is configured to check peers by"))
     }
 }
 

@@ -5,7 +5,7 @@
 //! * A reply without a valid proof is never accepted. The call then fails with `Unknown`.
 //! * A peer that does not answer delays only the calls to itself.
 //!
-//! Not here: what bodies hold (`rpc`, `upload`, `block_stream`), connections (`connect`).
+//! Not here: what bodies hold (`rpc`, `upload`, `block_stream`), connections (`http-client`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -13,15 +13,15 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use http::uri::Scheme;
 use http::{Method, Request, Response, StatusCode, Uri};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyDataStream, BodyExt, Full, Limited};
+use http_body_util::{BodyDataStream, BodyExt, Limited};
+use http_client::{ClientTls, Pool, PoolConfig};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
 use platform::disk::is_of_process;
 use tokio::sync::Semaphore;
@@ -34,11 +34,10 @@ use wire::limits::CLOCK_SKEW_MS;
 use wire::status::{Failure, Status};
 
 use super::auth::{self, AnswerHead, BodyDigest, CallHead, Nonce, ahead_or_behind, check_answer};
-use super::connect::Connector;
 use super::frame::{FrameReader, MESSAGE_BYTES_MAX};
 use super::rpc::{decode_outcome, only_failure};
 use super::tls::Tls;
-use super::{IDLE_TIMEOUT, PING_PATH, RPC_DEADLINE};
+use super::{CONNECT_DEADLINE, IDLE_TIMEOUT, PING_PATH, RPC_DEADLINE};
 
 /// Maximum number of calls from this process to one peer that wait for the head of an answer.
 /// Further calls queue.
@@ -49,17 +48,15 @@ const PINGS_PER_PEER_MAX: usize = 16;
 /// Maximum number of idle connections kept per peer. Each one takes a place at the peer's listener,
 /// which all processes share.
 const IDLE_PER_PEER_MAX: usize = 64;
+/// How long sent data may stay unacknowledged, and a connection silent before it is probed. Without
+/// this, a connection to a dead host would wait forever.
+const TCP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of peers remembered with their limits and clocks.
 const PEERS_MAX: usize = 4096;
 /// Minimum time between two log lines about the same peer's clock, in milliseconds.
 const WARN_INTERVAL_MS: u64 = 60_000;
 /// Maximum size of a refusal's text in bytes.
 const REFUSAL_BYTES_MAX: usize = 1024;
-
-/// An error in a body that is being sent.
-pub(crate) type BodyError = Box<dyn std::error::Error + Send + Sync>;
-/// A body that is being sent.
-pub(crate) type OutBody = UnsyncBoxBody<Bytes, BodyError>;
 
 /// The settings of a [`Transport`].
 #[derive(Clone)]
@@ -83,7 +80,8 @@ impl TransportConfig {
 
 /// Makes calls to other processes of the cluster. A process has only one, which all stubs share.
 pub struct Transport {
-    client: Client<Connector, OutBody>,
+    pool: Pool,
+    scheme: Scheme,
     key: ClusterKey,
     node: String,
     clock: Arc<dyn Clock>,
@@ -105,14 +103,19 @@ impl Transport {
 
     /// Creates a transport.
     pub fn of_node(config: TransportConfig) -> Arc<Self> {
-        let client = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_max_idle_per_host(IDLE_PER_PEER_MAX)
-            .build(Connector::new(config.tls));
+        let scheme = if config.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
+        let pool = Pool::new(PoolConfig {
+            tls: config.tls.map(|tls| tls as Arc<dyn ClientTls>),
+            connect_timeout: CONNECT_DEADLINE,
+            tcp_timeout: Some(TCP_TIMEOUT),
+            idle_timeout: Some(IDLE_TIMEOUT),
+            idle_per_host_max: IDLE_PER_PEER_MAX,
+        });
+
         let node = auth::name_in_header(&config.node);
         Arc::new(Self {
-            client,
+            pool,
+            scheme,
             key: config.key,
             node,
             clock: config.clock,
@@ -128,7 +131,7 @@ impl Transport {
         method: Method,
         path: &str,
         digest: &BodyDigest,
-        body: OutBody,
+        body: http_client::Body,
     ) -> Result<Reply, Failure> {
         let known = self.peer(peer);
         let places = if path == PING_PATH { &known.pings } else { &known.calls };
@@ -147,8 +150,11 @@ impl Transport {
                 nonce: &nonce,
             },
         );
-        let uri =
-            Uri::builder().scheme("http").authority(peer.to_string()).path_and_query(path).build();
+        let uri = Uri::builder()
+            .scheme(self.scheme.clone())
+            .authority(peer.to_string())
+            .path_and_query(path)
+            .build();
         let uri = uri.map_err(|error| {
             Failure::new(Status::Internal, format!("no address {peer}: {error}"))
         })?;
@@ -156,7 +162,7 @@ impl Transport {
         *request.method_mut() = method;
         *request.uri_mut() = uri;
         request.headers_mut().extend(proof);
-        let response = self.client.request(request).await;
+        let response = self.pool.send(request).await;
         let response = response.map_err(|error| unanswered(peer, &error))?;
         let head = check_answer(&self.key, &nonce, response.status().as_u16(), response.headers());
         if let Some(head) = &head {
@@ -174,8 +180,9 @@ impl Transport {
     /// Sends `body` as one message. The service answers only whether it succeeded.
     pub async fn exchange(&self, peer: &HostPort, path: &str, body: Bytes) -> Result<(), Failure> {
         let exchange = async {
-            let reply =
-                self.send(peer, Method::POST, path, &body_digest(&body), whole(body)).await?;
+            let reply = self
+                .send(peer, Method::POST, path, &body_digest(&body), http_client::full(body))
+                .await?;
             reply.collect(MESSAGE_BYTES_MAX).await
         };
         let late = |_| Failure::new(Status::Unknown, format!("no answer from {peer} in time"));
@@ -264,14 +271,9 @@ impl Reply {
     }
 }
 
-/// Returns a body that consists of `bytes`.
-pub(crate) fn whole(bytes: Bytes) -> OutBody {
-    Full::new(bytes).map_err(|never| match never {}).boxed_unsync()
-}
-
 /// Returns a body that consists of several parts. The parts may be shared with others and are not
 /// copied together.
-pub(crate) fn in_parts(parts: Vec<Bytes>) -> OutBody {
+pub(crate) fn in_parts(parts: Vec<Bytes>) -> http_client::Body {
     let left = parts.iter().map(|part| part.len() as u64).sum();
     Parts { parts: parts.into(), left }.map_err(|never: Infallible| match never {}).boxed_unsync()
 }

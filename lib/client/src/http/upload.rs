@@ -50,7 +50,7 @@ use super::frame::{
     encode_run_head,
 };
 use super::rpc::{decode_outcome, encode_outcome, only_failure};
-use super::transport::{BodyError, OutBody, Transport};
+use super::transport::Transport;
 use super::{BODY_IDLE_DEADLINE, DRAIN_DEADLINE, WRITE_DEADLINE};
 use crate::service::{CallError, ChunkStream};
 
@@ -306,7 +306,7 @@ where
 }
 
 /// A piece of a body that is being sent.
-type Piece = Result<Bytes, BodyError>;
+type Piece = Result<Bytes, http_client::BoxError>;
 
 /// Sends the runs of a stream to the connection. If the source fails, the body breaks off.
 async fn feed(mut source: ChunkStream, pieces: mpsc::Sender<Piece>) -> Result<(), Failure> {
@@ -335,7 +335,7 @@ async fn push(pieces: &mpsc::Sender<Piece>, piece: Bytes) -> Result<(), Failure>
     }
 }
 
-fn channel_body(received: mpsc::Receiver<Piece>) -> OutBody {
+fn channel_body(received: mpsc::Receiver<Piece>) -> http_client::Body {
     let pieces = stream::unfold(received, |mut received| async move {
         let piece = received.recv().await?;
         Some((piece.map(BodyFrame::data), received))

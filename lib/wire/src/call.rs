@@ -1,10 +1,10 @@
 //! Declares the calls of a service. A call has a struct for its request and a type for its reply.
 //!
 //! ```text
-//!   read   GetBucket    => BucketInfo,      changes nothing
-//!   write  CommitKey    => KeyCommitted,    takes effect once, because `context` has a session and number
-//!   once   OpenSession  => SessionId,       takes effect once, because it has a nonce or names the end state
-//!   change CreateVolume => (),              may take effect again if it is repeated
+//!   read   GetBucket    => BucketInfo,    changes nothing
+//!   write  CommitKey    => KeyCommitted,  takes effect once: `context` has a session and number
+//!   once   OpenSession  => SessionId,     takes effect once: it has a nonce or names the end state
+//!   change CreateVolume => (),            may take effect again if it is repeated
 //! ```
 //!
 //! A caller writes `om.call(GetBucket { .. })` and gets a `BucketInfo`. Transports and servers only

@@ -14,6 +14,10 @@ use crate::host::HostPort;
 use crate::ids::{BlockId, ContainerId, DatanodeId, Generation, LocalId, PipelineId, WriteId};
 use crate::lifecycle::Lifecycle;
 use crate::names::{BucketName, KeyName};
+pub use crate::om::{
+    ConfirmTime, CreateNamespaceBucket, CreateVolume, DeleteNamespaceBucket, DeleteVolume,
+    PauseLifecycle, SetBucketQuota, SetDefaultReplication, SetVolume,
+};
 use crate::om::{KeyInfo, UserId};
 use crate::scm::{ContainerState, DiskReport};
 
@@ -403,26 +407,11 @@ pub struct ClockReport {
     pub retention_ms: Option<UnixMs>,
 }
 
-/// Confirms that the clock of OM's leader is right. New objects are then dated by it, and object
-/// locks end by it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ConfirmTime {}
-
 /// The answer to [`ConfirmTime`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TimeConfirmed {
     /// What the clock said.
     pub now_ms: UnixMs,
-}
-
-/// Sets the default replication type of new keys.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct SetDefaultReplication {
-    /// A bucket of volume `s3v`. None sets the default of the cluster.
-    pub bucket: Option<BucketName>,
-    /// The replication type. None is allowed for a bucket only, which then uses the default of the
-    /// cluster.
-    pub replication: Option<Replication>,
 }
 
 /// Asks where the data of a key is.
@@ -612,35 +601,6 @@ pub struct VolumeInfo {
     pub buckets: u64,
 }
 
-/// Creates a volume. Its name follows the rules for bucket names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreateVolume {
-    /// Its name.
-    pub name: BucketName,
-    /// Its owner.
-    pub owner: UserId,
-    /// Its quota.
-    pub quota: Quota,
-}
-
-/// Changes a volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetVolume {
-    /// The volume.
-    pub name: BucketName,
-    /// The new owner. None keeps the old one.
-    pub owner: Option<UserId>,
-    /// The new quota. None keeps the old one.
-    pub quota: Option<Quota>,
-}
-
-/// Deletes an empty volume. `s3v` cannot be deleted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeleteVolume {
-    /// The volume.
-    pub name: BucketName,
-}
-
 /// Lists volumes in byte order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListVolumes {
@@ -691,41 +651,6 @@ pub struct HiddenUsage {
     pub uploads: u64,
     /// The total size of their parts in bytes. Uploads and parts count for the quota.
     pub upload_bytes: u64,
-}
-
-/// Creates a bucket in a volume, or a link in volume `s3v` to a bucket of another volume.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CreateNamespaceBucket {
-    /// The volume.
-    pub volume: BucketName,
-    /// The bucket's name.
-    pub name: BucketName,
-    /// Its owner.
-    pub owner: UserId,
-    /// Its quota.
-    pub quota: Quota,
-    /// The volume and bucket for which it stands. None creates an ordinary bucket.
-    pub source: Option<(BucketName, BucketName)>,
-}
-
-/// Changes the quota of a bucket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SetBucketQuota {
-    /// The volume.
-    pub volume: BucketName,
-    /// The bucket.
-    pub name: BucketName,
-    /// The new quota.
-    pub quota: Quota,
-}
-
-/// Deletes an empty bucket or a link. The bucket for which a link stands is kept.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeleteNamespaceBucket {
-    /// The volume.
-    pub volume: BucketName,
-    /// The bucket.
-    pub name: BucketName,
 }
 
 /// Lists the buckets of a volume in byte order.
@@ -821,13 +746,6 @@ pub struct LifecycleStatus {
     /// Whether rules act later than the leader's clock says. See [`OmOverview::is_clock_held`].
     #[serde(default)]
     pub is_clock_held: bool,
-}
-
-/// Pauses or resumes the lifecycle rules of all buckets. This outlives restarts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct PauseLifecycle {
-    /// Whether rules do nothing from now on.
-    pub is_paused: bool,
 }
 
 /// Asks what lifecycle rules would do in a bucket. Nothing is changed. The bucket is read in pages.

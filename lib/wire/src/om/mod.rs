@@ -4,8 +4,8 @@
 //! same answer. Calls about a bucket have a [`BucketRef`]. The gateway checks permissions with
 //! cached data, and OM refuses the call if that data is outdated.
 //!
-//! Not here: operators' calls ([`crate::operator`]), commands in the Raft log (meta's `command`),
-//! the layout of rows (meta's `schema`).
+//! Not here: operators' other requests ([`crate::operator`]), commands in the Raft log (meta's
+//! `command`), the layout of rows (meta's `schema`).
 
 mod acl;
 mod bucket;
@@ -33,20 +33,22 @@ pub use version::*;
 
 pub use crate::storage_class::StorageClass;
 
-use crate::block::{BlockToken, ContainerLocation};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::block::{BlockToken, ContainerLocation, Replication};
 use crate::call::service_calls;
 use crate::group::{GroupInfo, MembershipChange};
 use crate::ids::{SessionId, WriteId};
+use crate::names::BucketName;
 use crate::operator::{
-    ConfirmTime, ContainerKeys, CreateNamespaceBucket, CreateVolume, DamagedKeyDeleted,
-    DamagedRows, DeleteDamagedKey, DeleteNamespaceBucket, DeleteVolume, GetGroup, GetLifecycle,
+    ContainerKeys, DamagedKeyDeleted, DamagedRows, DeleteDamagedKey, GetGroup, GetLifecycle,
     GetOmOverview, KeyBlocks, KeyOfBlock, LifecyclePreview, LifecycleStatus, ListContainerKeys,
     ListDamagedRows, ListKeysOfBlocks, ListNamespaceBuckets, ListVolumes, NamespaceBucket,
-    OmOverview, PauseLifecycle, PreviewLifecycle, SetBucketQuota, SetDefaultReplication, SetVolume,
-    TimeConfirmed, TransferLeadership, VolumeInfo, WhereKey,
+    OmOverview, PreviewLifecycle, Quota, TimeConfirmed, TransferLeadership, VolumeInfo, WhereKey,
 };
 use crate::scm::Degraded;
-use serde_bytes::ByteBuf;
 
 service_calls! {
     /// A request to OM and the type of its answer.
@@ -119,4 +121,92 @@ service_calls! {
     change ChangeEncryptionKey => (),
     read ListEncryptionKeys => Vec<EncryptionKeyInfo>,
     change PauseLifecycle => (),
+}
+
+// Operators' requests that OM logs as commands. Their fields are a stored format.
+
+/// Confirms that the clock of OM's leader is right. New objects are then dated by it, and object
+/// locks end by it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ConfirmTime {}
+
+/// Sets the default replication type of new keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SetDefaultReplication {
+    /// A bucket of volume `s3v`. None sets the default of the cluster.
+    pub bucket: Option<BucketName>,
+    /// The replication type. None is allowed for a bucket only, which then uses the default of the
+    /// cluster.
+    pub replication: Option<Replication>,
+}
+
+/// Creates a volume. Its name follows the rules for bucket names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateVolume {
+    /// Its name.
+    pub name: BucketName,
+    /// Its owner.
+    pub owner: UserId,
+    /// Its quota.
+    pub quota: Quota,
+}
+
+/// Changes a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetVolume {
+    /// The volume.
+    pub name: BucketName,
+    /// The new owner. None keeps the old one.
+    pub owner: Option<UserId>,
+    /// The new quota. None keeps the old one.
+    pub quota: Option<Quota>,
+}
+
+/// Deletes an empty volume. `s3v` cannot be deleted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteVolume {
+    /// The volume.
+    pub name: BucketName,
+}
+
+/// Creates a bucket in a volume, or a link in volume `s3v` to a bucket of another volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateNamespaceBucket {
+    /// The volume.
+    pub volume: BucketName,
+    /// The bucket's name.
+    pub name: BucketName,
+    /// Its owner.
+    pub owner: UserId,
+    /// Its quota.
+    pub quota: Quota,
+    /// The volume and bucket for which it stands. None creates an ordinary bucket.
+    pub source: Option<(BucketName, BucketName)>,
+}
+
+/// Changes the quota of a bucket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetBucketQuota {
+    /// The volume.
+    pub volume: BucketName,
+    /// The bucket.
+    pub name: BucketName,
+    /// The new quota.
+    pub quota: Quota,
+}
+
+/// Deletes an empty bucket or a link. The bucket for which a link stands is kept.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteNamespaceBucket {
+    /// The volume.
+    pub volume: BucketName,
+    /// The bucket.
+    pub name: BucketName,
+}
+
+/// Pauses or resumes the lifecycle rules of all buckets. This outlives restarts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PauseLifecycle {
+    /// Whether rules do nothing from now on.
+    pub is_paused: bool,
 }

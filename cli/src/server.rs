@@ -18,7 +18,7 @@ use clap::Args;
 use node::config::{Config, Role};
 use node::identity::Origin;
 use node::{Certificates, Endpoints, Node, Unusable, systemd};
-use platform::{memory, open_files};
+use platform::open_files;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use wire::names::BucketName;
 
@@ -55,7 +55,6 @@ pub(crate) fn run(args: ServerArgs) -> anyhow::Result<ExitCode> {
     let config = configure(&args).context(Unusable)?;
     start_logging(&config)?;
     raise_open_files();
-    memory::give_back_freed().context("start a thread")?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .max_blocking_threads(BLOCKING_THREADS_MAX)

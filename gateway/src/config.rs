@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::http::Throttle;
+use platform::worker::Workers;
 use wire::block::Replication;
 use wire::host::HostPort;
 use wire::om::{BucketInfo, StorageClass};
@@ -54,6 +55,8 @@ pub struct GatewayConfig {
     pub trusted_proxies: TrustedProxies,
     /// The limit of wrong signatures, which all ports of the process share.
     pub throttle: Arc<Throttle>,
+    /// The registry of the node, in which the workers run.
+    pub workers: Arc<Workers>,
     /// How long a client may take to send a request's head. This stops slow-loris attacks.
     pub header_timeout: Duration,
     /// How long a connection may stay idle before it is closed. Most clients pause for less.
@@ -101,6 +104,7 @@ impl Default for GatewayConfig {
             connections_max: 8192,
             trusted_proxies: TrustedProxies::default(),
             throttle: Arc::default(),
+            workers: Arc::default(),
             header_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(60),
             body_rate_min: 1024,

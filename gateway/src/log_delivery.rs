@@ -13,10 +13,16 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use platform::task;
+use platform::worker::{self, Progress, Spec, Worker};
+use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use wire::om::{Permission, UserName};
+use wire::status::{Failure, Status};
 
 use crate::access::gateway::Gateway;
 use crate::body::request_body::Source;
@@ -41,54 +47,112 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Delivers logs every few minutes, and large ones at once, until `stop` is cancelled. Then
 /// delivers all that wait.
 pub(crate) async fn deliver(gateway: Arc<Gateway>, stop: CancellationToken) {
-    let logs = &gateway.bucket_logs;
-    let places = Budget::new(DELIVERIES_MAX);
-    // They go on while others begin, so a slow one holds up nobody else.
-    let mut running = FuturesUnordered::new();
-    let mut begun = HashSet::new();
-    let mut due = tokio::time::Instant::now() + gateway.config.bucket_log_interval;
-    loop {
-        let least = tokio::select! {
-            () = stop.cancelled() => break,
-            () = tokio::time::sleep_until(due) => {
-                due = tokio::time::Instant::now() + gateway.config.bucket_log_interval;
-                0
-            }
-            () = logs.large.notified() => LARGE_BYTES,
-            Some(name) = running.next() => {
-                begun.remove(&name);
-                // The next lines may have become large during the delivery.
-                if !logs.is_large(name) {
-                    continue;
-                }
-                LARGE_BYTES
-            }
-        };
-        let new = logs.names(least).into_iter().filter(|(name, _)| begun.insert(*name));
-        running.extend(new.map(|log| deliver_one(&gateway, &places, log, false)));
+    let deliveries = Arc::new(Deliveries {
+        slots: Budget::new(DELIVERIES_MAX),
+        tasks: TaskTracker::new(),
+        state: Mutex::default(),
+    });
+    let due = Instant::now() + gateway.config.bucket_log_interval;
+    let running =
+        gateway.config.workers.start(&deliveries, LogDelivery { gateway: gateway.clone(), due });
+
+    stop.cancelled().await;
+    worker::stop(vec![running]).await;
+    deliveries.tasks.close();
+    deliveries.tasks.wait().await;
+
+    let waiting = gateway.bucket_logs.names(0).into_iter();
+    join_all(waiting.map(|log| deliver_one(&gateway, &deliveries, log, true))).await;
+}
+
+/// The deliveries under way. Each is a task, so that a slow one holds up no other.
+struct Deliveries {
+    slots: Arc<Budget>,
+    tasks: TaskTracker,
+    state: Mutex<DeliveryState>,
+}
+
+#[derive(Default)]
+struct DeliveryState {
+    running: HashSet<LogName>,
+    /// Number of finished deliveries that the worker has not counted yet.
+    delivered: u64,
+    /// The latest failure since the worker's last turn.
+    failure: Option<Failure>,
+}
+
+/// Begins the deliveries that are due, and reports those that have ended.
+struct LogDelivery {
+    gateway: Arc<Gateway>,
+    /// When small logs are delivered next.
+    due: Instant,
+}
+
+impl Worker for LogDelivery {
+    type Owner = Deliveries;
+
+    fn spec(&self, _: &Deliveries) -> Spec {
+        Spec {
+            essential: Some("access logs wait in memory and would be lost"),
+            is_quiet: true,
+            ..Spec::new("log-delivery", "logs", self.due.saturating_duration_since(Instant::now()))
+        }
     }
-    while running.next().await.is_some() {}
-    running.extend(logs.names(0).into_iter().map(|log| deliver_one(&gateway, &places, log, true)));
-    while running.next().await.is_some() {}
+
+    async fn turn(&mut self, deliveries: &Arc<Deliveries>) -> Result<Progress, Failure> {
+        let is_due = self.due <= Instant::now();
+        if is_due {
+            self.due = Instant::now() + self.gateway.config.bucket_log_interval;
+        }
+
+        let mut logs = self.gateway.bucket_logs.names(if is_due { 0 } else { LARGE_BYTES });
+        let mut state = deliveries.state.lock();
+        logs.retain(|(name, _)| state.running.insert(*name));
+        for log in logs {
+            let delivery = run_delivery(self.gateway.clone(), deliveries.clone(), log);
+            task::spawn(deliveries.tasks.track_future(delivery));
+        }
+
+        match state.failure.take() {
+            Some(failure) => Err(failure),
+            None => Ok(Progress::done(std::mem::take(&mut state.delivered))),
+        }
+    }
+
+    fn wake_signal(&self) -> Option<&Notify> {
+        Some(&self.gateway.bucket_logs.large)
+    }
+}
+
+/// Delivers a log. Wakes the worker if this was the last delivery under way, or if the next lines
+/// have become large meanwhile.
+async fn run_delivery(gateway: Arc<Gateway>, deliveries: Arc<Deliveries>, log: (LogName, String)) {
+    let name = deliver_one(&gateway, &deliveries, log, false).await;
+
+    let mut state = deliveries.state.lock();
+    state.running.remove(&name);
+    if state.running.is_empty() || gateway.bucket_logs.is_large(name) {
+        gateway.bucket_logs.large.notify_one();
+    }
 }
 
 /// Delivers the lines of one bucket and day. If that fails, they wait for the next time, except for
 /// the `is_last` one.
 async fn deliver_one(
     gateway: &Arc<Gateway>,
-    places: &Arc<Budget>,
+    deliveries: &Deliveries,
     (name, owner): (LogName, String),
     is_last: bool,
 ) -> LogName {
     let _place = loop {
         // It gives up after a while.
-        if let Ok(place) = places.reserve(&Payer::user(&owner), 1, 1).await {
+        if let Ok(place) = deliveries.slots.reserve(&Payer::user(&owner), 1, 1).await {
             break place;
         }
     };
     let Some(lines) = gateway.bucket_logs.take(name) else { return name };
     match write(gateway, name, &lines).await {
-        Ok(()) => {}
+        Ok(()) => deliveries.state.lock().delivered += 1,
         Err(error) if !error.status.is_server_error() => {
             tracing::info!(bucket = %lines.bucket, reason = %error, "an access log was not delivered");
             lines.lose("refused");
@@ -99,6 +163,7 @@ async fn deliver_one(
         }
         Err(error) => {
             tracing::debug!(bucket = %lines.bucket, %error, "an access log is delivered later");
+            deliveries.state.lock().failure = Some(Failure::new(Status::Retry, error.to_string()));
             gateway.bucket_logs.give_back(name, lines);
             tokio::time::sleep(RETRY_PAUSE).await;
         }

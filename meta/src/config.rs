@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use platform::disk::DiskIo;
+use platform::worker::Workers;
 use wire::block::Replication;
 use wire::ids::ClusterId;
 use wire::lifecycle::Day;
@@ -62,6 +63,8 @@ pub struct OmConfig {
     pub block_bytes_max: u64,
     /// Replication types for which OM always holds leases, besides the default one.
     pub replications: Vec<Replication>,
+    /// The registry of the node, in which the workers run.
+    pub workers: Arc<Workers>,
 }
 
 impl OmConfig {
@@ -94,6 +97,7 @@ impl OmConfig {
             default_replication: Replication::One,
             block_bytes_max: BLOCK_BYTES_MAX,
             replications: Vec::new(),
+            workers: Arc::default(),
         }
     }
 }

@@ -11,23 +11,22 @@
 use std::sync::Weak;
 
 use consensus::Terms;
+use platform::worker;
 
 use crate::server::Om;
+use crate::workers;
 
 /// Starts and stops the workers as leadership comes and goes. Returns when it is told to stop or
 /// this OM is dropped.
 pub(crate) async fn follow(om: Weak<Om>, mut terms: Terms) {
     while let Some(term) = terms.begun().await {
         let Some(leading) = om.upgrade() else { return };
-        let memory = leading.memory_of(term);
-        leading.workers().start(&leading, &memory);
+        let running = workers::start(&leading, leading.memory_of(term));
         drop(leading);
         tracing::info!(term, "om leads");
+
         let goes_on = terms.ended(term).await;
-        // If this OM was dropped, its workers end by themselves, because they hold only a weak
-        // reference.
-        let Some(led) = om.upgrade() else { return };
-        led.workers().stop().await;
+        worker::stop(running).await;
         if !goes_on {
             return;
         }
@@ -219,8 +218,7 @@ mod tests {
         let (om, leadership) = open(&dir, scm.clone()).await;
         leadership.send_replace(Leadership { term: 2, is_leading: true, leader: Some(1) });
         let deposed = om.memory_of(2);
-        let others = crate::workers::Workers::new();
-        others.start(&om, &deposed);
+        let others = workers::start(&om, deposed);
         leadership.send_replace(Leadership { term: 3, is_leading: true, leader: Some(1) });
         let session = call(&om, OpenSession { nonce: [1; 16], gateway: None }).await.unwrap();
         let take = TakeLoan {
@@ -236,7 +234,7 @@ mod tests {
         // The lease was granted to both and logged twice, but there is only one.
         assert_eq!(scm.synced.lock().last().unwrap(), &[LeaseId(1)]);
         assert_eq!(om.status().unwrap().lease_ids_left, 65_536 - u64::from(loan.count));
-        others.stop().await;
+        worker::stop(others).await;
         om.shutdown().await;
     }
 }

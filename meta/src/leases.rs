@@ -28,7 +28,7 @@ use wire::status::{Failure, Status};
 use crate::locations::LocationCache;
 use crate::state::Lent;
 use crate::state::schema::LeaseRow;
-use crate::workers::{Ages, LifecycleMemory, Place};
+use crate::workers::LifecycleMemory;
 
 /// How long a location from SCM is trusted. Replicas move when nodes fail. A reader that finds none
 /// of them has the location looked up again.
@@ -68,19 +68,11 @@ pub(crate) struct LeaderMemory {
     /// Otherwise the comparison could find a lease that is granted but not logged yet, and return
     /// it.
     pub(crate) leasing: tokio::sync::Mutex<()>,
-    /// The last container that the search for empty containers has looked at.
-    retire_after: Mutex<ContainerId>,
     /// Rows that are damaged, and rows that a worker skips in this term because they need a damaged
     /// one.
     damaged: Mutex<BTreeSet<(&'static str, Vec<u8>)>>,
-    /// Where the inspection of all rows continues.
-    inspected: Mutex<Place>,
     /// What the lifecycle worker remembers.
     pub(crate) lifecycle: Mutex<LifecycleMemory>,
-    /// How old rows are on the steady clock.
-    pub(crate) ages: Mutex<Ages>,
-    /// Whether the uploads that an earlier version began were counted.
-    pub(crate) are_uploads_counted: AtomicBool,
     /// Whether a datanode is short of space, as SCM last reported.
     is_space_short: AtomicBool,
     /// The lists of live blocks that SCM last asked for and that were not sent yet.
@@ -142,12 +134,8 @@ impl LeaderMemory {
             demand: Mutex::new(demand),
             heard: Mutex::default(),
             leasing: tokio::sync::Mutex::default(),
-            retire_after: Mutex::default(),
             damaged: Mutex::default(),
-            inspected: Mutex::default(),
             lifecycle: Mutex::default(),
-            ages: Mutex::default(),
-            are_uploads_counted: AtomicBool::new(false),
             is_space_short: AtomicBool::new(false),
             wanted_lists: Mutex::default(),
             wanted: Notify::new(),
@@ -203,16 +191,6 @@ impl LeaderMemory {
         self.demand.lock().around_paused.insert(replication, steady_ms() + AROUND_PAUSE_MS);
     }
 
-    /// Returns the last container that the search for empty containers has looked at in this round.
-    pub(crate) fn retire_after(&self) -> ContainerId {
-        *self.retire_after.lock()
-    }
-
-    /// See [`Self::retire_after`].
-    pub(crate) fn set_retire_after(&self, container: ContainerId) {
-        *self.retire_after.lock() = container;
-    }
-
     /// Records that a damaged row is skipped in this term. Returns false if it was recorded before,
     /// or if there are too many such rows.
     pub(crate) fn give_up(&self, table: &'static str, row_key: &[u8]) -> bool {
@@ -234,16 +212,6 @@ impl LeaderMemory {
     /// Forgets a damaged row that was deleted.
     pub(crate) fn clear_given_up(&self, table: &'static str, row_key: &[u8]) {
         self.damaged.lock().remove(&(table, row_key.to_vec()));
-    }
-
-    /// Returns where the inspection of all rows continues.
-    pub(crate) fn inspected(&self) -> Place {
-        self.inspected.lock().clone()
-    }
-
-    /// See [`Self::inspected`].
-    pub(crate) fn set_inspected(&self, place: Place) {
-        *self.inspected.lock() = place;
     }
 
     /// How many rows were given up.

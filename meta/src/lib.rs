@@ -44,4 +44,3 @@ pub use config::OmConfig;
 pub use error::OmError;
 pub use salvage::StoppedOm;
 pub use server::{Om, OmStatus, restore};
-pub use workers::WorkerStatus;

@@ -32,9 +32,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use platform::disk::{DiskIo, OpenMode};
-use platform::{task, watch};
+use platform::task;
+use platform::worker::{self, Progress, Spec, Worker, Workers};
 use tokio::task::JoinHandle;
 use wire::clock::{self, UnixMs};
+use wire::status::Failure;
 
 use crate::state::command::{Floors, Stamp};
 
@@ -276,44 +278,45 @@ impl LockClock {
     }
 }
 
-/// The task that keeps the file of a [`LockClock`] current.
+/// Keeps the file of a [`LockClock`] current, from the start of OM to its shutdown.
 #[derive(Default)]
-pub(crate) struct Keeper {
-    stop: watch::Sender<bool>,
-    task: Mutex<Option<JoinHandle<()>>>,
-}
+pub(crate) struct Keeper(Mutex<Option<JoinHandle<()>>>);
 
 impl Keeper {
-    pub(crate) fn start(&self, clock: Arc<LockClock>) {
-        let mut stop = self.stop.subscribe();
-        let keep = async move {
-            let mut is_last = false;
-            while !is_last {
-                match tokio::time::timeout(LOOK_INTERVAL, stop.wait_for(|stop| *stop)).await {
-                    Ok(Ok(_)) => is_last = true,
-                    // OM was dropped.
-                    Ok(Err(_)) => return,
-                    Err(_) => {}
-                }
-                if is_last || clock.is_due() {
-                    let clock = Arc::clone(&clock);
-                    // A panic was reported, and the next turn tries again.
-                    let _ = task::spawn_blocking(move || clock.write()).await;
-                }
-            }
-        };
-        *self.task.lock() = Some(task::spawn(keep));
+    pub(crate) fn start(&self, workers: &Workers, clock: &Arc<LockClock>) {
+        *self.0.lock() = Some(workers.start(clock, ClockWriter));
     }
 
     /// Writes the file for the last time.
-    pub(crate) async fn stop(&self) {
-        self.stop.send_replace(true);
-        let task = self.task.lock().take();
-        if let Some(task) = task {
-            // The error says that it has died before.
-            let _ = task.await;
-        }
+    pub(crate) async fn stop(&self, clock: &Arc<LockClock>) {
+        let Some(running) = self.0.lock().take() else { return };
+        worker::stop(vec![running]).await;
+        write_file(clock.clone()).await;
     }
+}
+
+struct ClockWriter;
+
+impl Worker for ClockWriter {
+    type Owner = LockClock;
+
+    fn spec(&self, _: &LockClock) -> Spec {
+        let essential = Some("it protects object locks from a clock that jumps");
+        Spec { essential, rests_first: true, ..Spec::new("lock-clock", "writes", LOOK_INTERVAL) }
+    }
+
+    async fn turn(&mut self, clock: &Arc<LockClock>) -> Result<Progress, Failure> {
+        let is_due = clock.is_due();
+        if is_due {
+            write_file(clock.clone()).await;
+        }
+        Ok(Progress::done(is_due.into()))
+    }
+}
+
+async fn write_file(clock: Arc<LockClock>) {
+    // A panic was reported, and the next turn tries again.
+    let _ = task::spawn_blocking(move || clock.write()).await;
 }
 
 #[cfg(test)]

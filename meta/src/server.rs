@@ -29,6 +29,7 @@ use wire::group::MemberRole;
 use wire::host::HostPort;
 use wire::limits::{BLOCK_TOKEN_LIFE_MS, CLOCK_SKEW_MS};
 use wire::status::{Failure, Status};
+use wire::worker::WorkerStatus;
 
 use crate::config::{DELETE_GRACE_DEFAULT_MS, OmConfig};
 use crate::error::{self, OmError};
@@ -40,7 +41,6 @@ use crate::seal::Sealer;
 use crate::state::command::{Apply, Command};
 use crate::state::schema::WORK;
 use crate::state::{COUNTED_MAX, OmState, Output, Reply, RowsExt, Stop, bucket, deletion, lease};
-use crate::workers::{WorkerStatus, Workers};
 
 /// The longest time for which a read token can open a block after the block was freed. Three clocks
 /// are involved: those of the leader that signed the token, of the datanode that checks it, and of
@@ -60,7 +60,6 @@ pub struct Om {
     /// Number of requests of gateways and operators so far. Workers see from it whether others need
     /// the log.
     requests: AtomicU64,
-    workers: Workers,
     follower: Follower,
     lock_clock: Arc<LockClock>,
     clock_keeper: lock_clock::Keeper,
@@ -140,14 +139,13 @@ impl Om {
             sealer: Sealer::new(&config.cluster_key),
             metrics: Metrics::new(),
             requests: AtomicU64::new(0),
-            workers: Workers::new(),
             follower: Follower::default(),
             lock_clock,
             clock_keeper: lock_clock::Keeper::default(),
             group,
             config,
         });
-        om.clock_keeper.start(om.lock_clock.clone());
+        om.clock_keeper.start(&om.config.workers, &om.lock_clock);
         let weak = Arc::downgrade(&om);
         om.follower.start(om.leadership.clone(), |terms| leader::follow(weak, terms));
         om
@@ -171,7 +169,7 @@ impl Om {
     /// and the state.
     pub async fn shutdown(&self) {
         self.follower.stop().await;
-        self.clock_keeper.stop().await;
+        self.clock_keeper.stop(&self.lock_clock).await;
         self.group.shutdown().await;
     }
 
@@ -202,13 +200,8 @@ impl Om {
             deletion_oldest_ms,
             queued_work: view.count_rows(WORK).map_err(fault)? as usize,
             awaited: memory.awaited(),
-            workers: self.workers.status(),
+            workers: self.config.workers.report().statuses(),
         })
-    }
-
-    /// Pauses or resumes the background worker with this name. Returns false if there is none.
-    pub fn set_worker_paused(&self, name: &str, is_paused: bool) -> bool {
-        self.workers.set_paused(name, is_paused)
     }
 
     pub(crate) fn config(&self) -> &OmConfig {
@@ -217,10 +210,6 @@ impl Om {
 
     pub(crate) fn sealer(&self) -> &Sealer {
         &self.sealer
-    }
-
-    pub(crate) fn workers(&self) -> &Workers {
-        &self.workers
     }
 
     pub(crate) fn lock_clock(&self) -> &Arc<LockClock> {

@@ -167,7 +167,10 @@ async fn a_damaged_session_fails_alone() {
     other.put(&bucket, "new", vec![entry(&loan, 0, 10)]).await;
     assert!(other.call(Rig::lookup(&bucket, "kept")).await.is_ok());
     other.call(EndSession { session: opened }).await.unwrap();
-    let done = |om: &meta::Om| om.status().unwrap().workers[1].done;
+    let done = |om: &meta::Om| {
+        let mut workers = om.status().unwrap().workers.into_iter();
+        workers.find(|worker| worker.name == "session-expiry").unwrap().done
+    };
     until("silent sessions end beside it", || done(&other.om) >= 1).await;
     let overview = other.call(GetOmOverview {}).await.unwrap();
     assert_eq!((overview.keys, overview.bytes, overview.buckets, overview.volumes), (2, 20, 1, 1));

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use client::service::CallError;
 use meta::OmConfig;
+use platform::worker::Workers;
 use serde_bytes::ByteBuf;
 use support::{FakeScm, Rig, bucket_ref, config, entry, key, until, user};
 use tempfile::TempDir;
@@ -437,16 +438,19 @@ async fn a_multipart_object_is_read_through_its_layout_until_grace_is_over() {
 async fn a_paused_worker_rests() {
     let dir = TempDir::new().unwrap();
     let scm = Arc::new(FakeScm::default());
-    let mut rig = Rig::open_with(config(&dir), scm.clone()).await;
-    assert!(rig.om.set_worker_paused("deletion handover", true));
-    assert!(!rig.om.set_worker_paused("no such worker", true));
+    let workers = Workers::supervised();
+    let supervised = OmConfig { workers: workers.clone(), ..config(&dir) };
+    let mut rig = Rig::open_with(supervised, scm.clone()).await;
+    let has_started = || workers.report().statuses().iter().any(|worker| worker.name == "deletion");
+    until("the worker has started", has_started).await;
+    workers.report().set_paused(&["deletion".to_owned()].into());
     let bucket = rig.create_bucket("first").await;
     let loan = rig.loan(2).await;
     rig.put(&bucket, "k", vec![entry(&loan, 0, 10)]).await;
     rig.put(&bucket, "k", vec![entry(&loan, 1, 10)]).await;
     until("a block waits", || rig.om.status().unwrap().deletion_backlog_blocks == 1).await;
     assert!(scm.state.lock().deleted.is_empty());
-    assert!(rig.om.set_worker_paused("deletion handover", false));
+    workers.report().set_paused(&[].into());
     until("it is handed over", || scm.state.lock().deleted.len() == 1).await;
     rig.om.shutdown().await;
 }
@@ -484,8 +488,8 @@ async fn silence_age_and_time_end_sessions_loans_and_completed_uploads() {
         let workers = rig.om.status().unwrap().workers;
         workers.into_iter().find(|worker| worker.name == name).map(|worker| worker.done).unwrap()
     };
-    until("the completed upload is forgotten", || done("upload expiry") == 1).await;
-    until("the silent session has ended", || done("session silence") >= 1).await;
+    until("the completed upload is forgotten", || done("upload-expiry") == 1).await;
+    until("the silent session has ended", || done("session-expiry") >= 1).await;
     let late = CompleteUpload { context: rig.context(), ..complete };
     assert_eq!(rejected(rig.call(late).await), Rejection::SessionEnded);
     assert!(rig.call(Rig::lookup(&bucket, "k")).await.is_ok());
@@ -633,8 +637,8 @@ async fn an_empty_container_goes_once_nothing_names_it() {
             .unwrap()
             .workers
             .into_iter()
-            .find(|worker| worker.name == "container retirement");
-        worker.unwrap().last_turn_ms
+            .find(|worker| worker.name == "container-retirement");
+        worker.unwrap().last_turn_ms.unwrap_or(0)
     };
     let context = rig.context();
     rig.call(ReleaseBlocks { context, blocks: Vec::new(), loan: Some(loan.id) }).await.unwrap();

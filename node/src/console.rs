@@ -15,6 +15,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use client::service::{CallError, GatewayService, ScmService, call_scm};
 use gateway::Gateway;
+use platform::worker::{Progress, Spec, Worker};
 use web_console::Settings;
 use wire::gateway::{GatewayReply, GatewayRequest, Space};
 use wire::operator::{DatanodeInfo, ListDatanodes};
@@ -37,21 +38,27 @@ impl OwnGateway {
         let _ = self.0.set(Arc::downgrade(gateway));
     }
 
-    /// Tells the gateway again and again how much space the datanodes have, because it cannot ask
-    /// SCM itself.
-    pub(crate) async fn watch_space(self: Arc<Self>, scm: Arc<dyn ScmService>) {
-        loop {
-            if let (Ok(datanodes), Some(gateway)) =
-                (call_scm(&*scm, ListDatanodes {}).await, self.get())
-            {
-                gateway.remember_space(space_of(&datanodes));
-            }
-            tokio::time::sleep(SPACE_INTERVAL).await;
-        }
-    }
-
     fn get(&self) -> Option<Arc<Gateway>> {
         self.0.get().and_then(Weak::upgrade)
+    }
+}
+
+/// Tells the gateway how much space the datanodes have, because it cannot ask SCM itself.
+pub(crate) struct SpaceHistory(pub(crate) Arc<dyn ScmService>);
+
+impl Worker for SpaceHistory {
+    type Owner = OwnGateway;
+
+    fn spec(&self, _: &OwnGateway) -> Spec {
+        Spec { is_quiet: true, ..Spec::new("space-history", "samples", SPACE_INTERVAL) }
+    }
+
+    async fn turn(&mut self, gateway: &Arc<OwnGateway>) -> Result<Progress, Failure> {
+        let datanodes = call_scm(&*self.0, ListDatanodes {}).await?;
+        if let Some(gateway) = gateway.get() {
+            gateway.remember_space(space_of(&datanodes));
+        }
+        Ok(Progress::done(1))
     }
 }
 

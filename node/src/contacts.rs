@@ -19,9 +19,11 @@ use std::time::Duration;
 
 use client::failover::{OmClient, ScmClient};
 use client::service::{call_om, call_scm};
+use platform::worker::{Progress, Spec, Worker};
 use wire::group::GroupInfo;
 use wire::host::HostPort;
 use wire::operator::GetGroup;
+use wire::status::Failure;
 
 use crate::files::{read_json, write_json};
 
@@ -51,17 +53,33 @@ pub(crate) fn read(file: &Path) -> Vec<HostPort> {
 
 /// Regularly asks for the members, tells the clients, and saves them. If no node answers, it logs
 /// which ones were asked, because the configuration may name the wrong ones.
-pub(crate) async fn keep(
+pub(crate) struct Contacts {
     om: Arc<OmClient>,
-    scm: Arc<ScmClient>,
     configured: Vec<HostPort>,
     file: PathBuf,
-) {
-    let mut written: BTreeSet<HostPort> = read(&file).into_iter().collect();
-    let mut silence = Silence::default();
-    loop {
-        let (of_om, of_scm) =
-            (call_om(&*om, GetGroup {}).await, call_scm(&*scm, GetGroup {}).await);
+    written: BTreeSet<HostPort>,
+    silence: Silence,
+}
+
+impl Contacts {
+    pub(crate) fn new(om: Arc<OmClient>, configured: Vec<HostPort>, file: PathBuf) -> Self {
+        let written = read(&file).into_iter().collect();
+        Self { om, configured, file, written, silence: Silence::default() }
+    }
+}
+
+impl Worker for Contacts {
+    type Owner = ScmClient;
+
+    fn spec(&self, _: &ScmClient) -> Spec {
+        let essential = Some("a node that misses new members may not find the cluster again");
+        Spec { essential, is_quiet: true, ..Spec::new("contacts", "checks", ASK_INTERVAL) }
+    }
+
+    async fn turn(&mut self, scm: &Arc<ScmClient>) -> Result<Progress, Failure> {
+        let Self { om, configured, file, written, silence } = self;
+        let of_om = call_om(&**om, GetGroup {}).await;
+        let of_scm = call_scm(&**scm, GetGroup {}).await;
         if let Some(error) = silence.error_to_tell(&of_om, &of_scm) {
             let asked: Vec<&str> = configured.iter().map(HostPort::as_str).collect();
             tracing::warn!(
@@ -73,25 +91,27 @@ pub(crate) async fn keep(
                  of this node's configuration and start it anew"
             );
         }
-        let groups = [of_om.ok(), of_scm.ok()];
+
+        let groups = [of_om.ok(), of_scm.clone().ok()];
         let found: BTreeSet<HostPort> = groups.iter().flatten().flat_map(addresses).collect();
         for address in &found {
             om.learn(address);
             scm.learn(address);
         }
+
         // If only one group answered, saving would forget the other. A replica that waits to be
         // added knows no members.
         let is_whole =
             groups.iter().all(|group| group.as_ref().is_some_and(|group| group.leader.is_some()));
-        if is_whole && found != written {
-            match write_json(&file, &found.iter().take(CONTACTS_MAX).collect::<Vec<_>>()) {
-                Ok(()) => written = found,
+        if is_whole && found != *written {
+            match write_json(file, &found.iter().take(CONTACTS_MAX).collect::<Vec<_>>()) {
+                Ok(()) => *written = found,
                 Err(error) => {
                     tracing::warn!(error = format!("{error:#}"), "contacts are not remembered")
                 }
             }
         }
-        tokio::time::sleep(ASK_INTERVAL).await;
+        of_scm.map(|_| Progress::done(1))
     }
 }
 

@@ -8,6 +8,7 @@
 //! * [`config`], [`identity`], `endpoints`, [`files`]: what a node is told, and what it keeps;
 //! * `data_dir`, `foreign_data`, `mount_check`: checks of directories before a start;
 //! * `roles`, `contacts`, [`offline`]: OM, SCM and the datanode, and their links to other nodes;
+//! * `worker_report`: tells SCM about the background workers, and pauses those that it names;
 //! * `listeners`, `s3`, `vault`, `admin_port`, `backup`, `console`: the ports and what they serve.
 //!
 //! Not here: what the roles do, and what belongs to the whole process, such as arguments, signals,
@@ -32,6 +33,7 @@ mod roles;
 mod s3;
 pub mod systemd;
 mod vault;
+mod worker_report;
 
 pub use self::endpoints::Endpoints;
 pub use self::error::Unusable;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use anyhow::Context;
 use client::http::tls::{Tls, TlsFiles};
 use futures_util::future::join_all;
+use platform::worker::Workers;
 use tokio::net::TcpListener;
 
 use crate::config::{Config, Role};
@@ -16,7 +17,7 @@ use crate::error::Unusable;
 /// Where the console of a single server is, if the port is free.
 const CONSOLE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9003);
 
-/// The certificates of the ports that use TLS. They are read again when their files change.
+/// The certificates of the ports that use TLS.
 #[derive(Debug, Clone)]
 pub struct Certificates {
     pub(crate) s3: Option<Arc<Tls>>,
@@ -39,6 +40,20 @@ impl Certificates {
         })
     }
 
+    /// Starts the workers that read the certificates again when their files change.
+    pub(crate) fn watch(&self, workers: &Workers) {
+        for (name, tls) in [
+            ("s3-certificate", &self.s3),
+            ("admin-certificate", &self.admin),
+            ("console-certificate", &self.console),
+            ("internal-certificate", &self.internal),
+        ] {
+            if let Some(tls) = tls {
+                tls.watch(workers, name);
+            }
+        }
+    }
+
     /// Reads all certificates again now. If a new one is unusable, that is logged and the old one
     /// stays in use.
     pub async fn reload(&self) {
@@ -56,7 +71,6 @@ fn open_tls(
         return Ok(None);
     };
     let tls = Tls::open(TlsFiles { certificate, key, authority }).context(Unusable)?;
-    tls.watch();
     Ok(Some(tls))
 }
 

@@ -16,6 +16,8 @@ use admin::Readiness;
 use anyhow::Context;
 use axum::Router;
 use client::http::{Throttle, serve_operators};
+use platform::memory;
+use platform::worker::Workers;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -23,7 +25,7 @@ use wire::cluster_key::ClusterKey;
 
 use crate::admin_port::{self, AdminApi};
 use crate::config::{Config, Role};
-use crate::console::{self, OwnGateway};
+use crate::console::{self, OwnGateway, SpaceHistory};
 use crate::endpoints::Endpoints;
 use crate::error::Unusable;
 use crate::files::write_if_room;
@@ -81,6 +83,10 @@ impl Node {
         let listeners = Listeners::bind(&config).await?;
         let endpoints = listeners.endpoints(&config, &certificates)?;
 
+        let workers = Workers::supervised();
+        certificates.watch(&workers);
+        memory::give_back_freed(&workers);
+
         let stopping = CancellationToken::new();
         let draining = stopping.child_token();
         let stop_guard = stopping.clone().drop_guard();
@@ -113,7 +119,8 @@ impl Node {
 
         let tls = certificates.internal.clone();
         let roles =
-            Roles::start(&config, &cluster, tls, gateway.clone(), &readiness, &stopping).await?;
+            Roles::start(&config, &cluster, tls, workers, gateway.clone(), &readiness, &stopping)
+                .await?;
         mount_check::note(&config)?;
 
         let node = Self {
@@ -152,8 +159,7 @@ impl Node {
             let gateway =
                 s3::open_gateway(config, cluster, root, roles, readiness, throttle).await?;
             self.gateway.set(&gateway);
-            let watching = self.gateway.clone().watch_space(roles.scm.clone());
-            tokio::spawn(draining.clone().run_until_cancelled_owned(watching));
+            roles.workers.start(&self.gateway, SpaceHistory(roles.scm.clone()));
 
             let tls = self.certificates.s3.clone();
             let serve = |listener| tokio::spawn(gateway.serve(listener, tls, draining.clone()));

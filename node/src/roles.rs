@@ -40,9 +40,11 @@ use meta::OmConfig;
 use peers::{HttpPeers, peer_router};
 use platform::disk::Directory;
 use platform::open_files::share;
+use platform::worker::Workers;
 use scm::ScmConfig;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use wire::block::DatanodeAddress;
 use wire::cluster_key::ClusterKey;
 use wire::group::GroupInfo;
@@ -53,10 +55,11 @@ use wire::operator::GetGroup;
 
 use crate::backup::LocalBackups;
 use crate::config::{Config, Group, Role, Transport};
-use crate::contacts;
+use crate::contacts::{self, Contacts};
 use crate::error::Unusable;
 use crate::identity::Cluster;
 use crate::listeners::bind;
+use crate::worker_report::WorkerReport;
 
 /// Maximum size of a segment of SCM's log.
 const SCM_LOG_SEGMENT_BYTES: u64 = 16 << 20;
@@ -80,6 +83,10 @@ pub(crate) struct Roles {
     /// The address at which other nodes reach this one. `None` if it does not listen for any.
     pub(crate) address: Option<HostPort>,
     stubs: Option<Arc<Stubs>>,
+    /// The workers of all roles.
+    pub(crate) workers: Arc<Workers>,
+    /// The workers that belong to no role. They end with the node.
+    _node_workers: Vec<AbortOnDropHandle<()>>,
 }
 
 impl Roles {
@@ -89,6 +96,7 @@ impl Roles {
         config: &Config,
         cluster: &Cluster,
         tls: Option<Arc<Tls>>,
+        workers: Arc<Workers>,
         gateway: Arc<dyn GatewayService>,
         readiness: &Readiness,
         stopping: &CancellationToken,
@@ -107,8 +115,12 @@ impl Roles {
         let scm_role = match config.has_role(Role::Scm) {
             true => {
                 let place = network.place(config, Group::Scm)?;
-                let opened =
-                    scm::Scm::open(ScmConfig { place, ..scm_config(config, cluster) }).await;
+                let opened = scm::Scm::open(ScmConfig {
+                    place,
+                    workers: workers.clone(),
+                    ..scm_config(config, cluster)
+                })
+                .await;
                 Some(opened.context("start SCM").context(Unusable)?)
             }
             false => None,
@@ -122,7 +134,11 @@ impl Roles {
             true => {
                 let place = network.place(config, Group::Om)?;
                 let opened = meta::Om::open(
-                    OmConfig { place, ..om_config(config, cluster, key)? },
+                    OmConfig {
+                        place,
+                        workers: workers.clone(),
+                        ..om_config(config, cluster, key)?
+                    },
                     scm.clone(),
                 )
                 .await;
@@ -131,16 +147,27 @@ impl Roles {
             false => None,
         };
         let om = network.om(config, om_role.clone(), &contacts);
+
+        let report = WorkerReport {
+            workers: workers.clone(),
+            node: config.node.name.clone(),
+            address: network.advertised.clone(),
+        };
+        let mut node_workers = vec![AbortOnDropHandle::new(workers.start(&scm, report))];
         if config.is_cluster() {
             let configured = config.meta.iter().map(|meta| meta.address.clone()).collect();
-            let keeping = contacts::keep(om.clone(), scm.clone(), configured, contacts_file);
-            tokio::spawn(stopping.clone().run_until_cancelled_owned(keeping));
+            let contacts = Contacts::new(om.clone(), configured, contacts_file);
+            node_workers.push(AbortOnDropHandle::new(workers.start(&scm, contacts)));
         }
 
         readiness.wait_for("the datanode");
         let datanode = match config.has_role(Role::Datanode) {
             true => Some(
-                open_datanode(datanode_config(config, cluster, network.advertised.clone())).await?,
+                open_datanode(DatanodeConfig {
+                    workers: workers.clone(),
+                    ..datanode_config(config, cluster, network.advertised.clone())
+                })
+                .await?,
             ),
             false => None,
         };
@@ -185,7 +212,18 @@ impl Roles {
             datanode.start(scm.clone(), datanodes.clone());
         }
         let address = network.advertised.filter(|_| network.stubs.is_some());
-        Ok(Self { scm_role, om_role, datanode, om, scm, datanodes, address, stubs: network.stubs })
+        Ok(Self {
+            scm_role,
+            om_role,
+            datanode,
+            om,
+            scm,
+            datanodes,
+            address,
+            stubs: network.stubs,
+            workers,
+            _node_workers: node_workers,
+        })
     }
 
     /// Returns how gateways are reached. `own` is that of this process.

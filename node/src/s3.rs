@@ -53,7 +53,11 @@ pub(crate) async fn open_gateway(
     drop(session);
 
     readiness.wait_for("the gateway");
-    let settings = GatewayConfig { throttle, ..gateway_config(config, roles)? };
+    let settings = GatewayConfig {
+        throttle,
+        workers: roles.workers.clone(),
+        ..gateway_config(config, roles)?
+    };
     let gateway = Gateway::new(settings, roles.om.clone(), roles.datanodes.clone());
     gateway.await.context("start the gateway")
 }

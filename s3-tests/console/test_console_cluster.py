@@ -124,3 +124,24 @@ def test_a_folder_and_a_large_file_survive_the_end_of_a_datanode(browser, cluste
     cluster.launch_node(node)
     page.sees("All datanodes answer.")
     page.sees("All have their replicas.")
+
+
+def test_a_worker_is_paused_and_resumed_in_the_table(browser, cluster):
+    page = Page(browser, cluster.console())
+    page.sign_in()
+    page.open("cluster")
+
+    def state_of(name):
+        cell = f"//*[@aria-label='Workers']//tr[td[1]='{name}']/td[3]"
+        return browser.find_element("xpath", cell).text
+
+    page.press("[aria-label='Pause deletion']")
+    page.wait("the pause", lambda: state_of("deletion").startswith("paused"))
+    page.sees("worker deletion is paused")
+
+    page.press("[aria-label='Resume deletion']")
+    page.wait("the end of the pause", lambda: state_of("deletion") in ("idle", "busy"))
+
+    page.click("Show essential workers")
+    page.wait("the heartbeats", lambda: state_of("heartbeat"))
+    assert not browser.find_elements("css selector", "[aria-label='Pause heartbeat']")

@@ -15,6 +15,7 @@ mod om;
 mod scm;
 pub mod signature;
 mod status;
+mod workers;
 
 pub use client::Client;
 pub use endpoint::*;
@@ -24,3 +25,4 @@ pub use namespace::*;
 pub use om::*;
 pub use scm::*;
 pub use status::*;
+pub use workers::*;

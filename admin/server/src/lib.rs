@@ -13,6 +13,7 @@
 //! * `activity`: shows what all gateways have done lately, over time and request by request.
 //! * `damage`: finds what is damaged beyond repair, and names the affected keys.
 //! * `status`: lists the cluster's problems first, with advice.
+//! * `workers`: lists, pauses and resumes the background workers of all nodes.
 //! * `error`: errors with status, code and message.
 //!
 //! Invariants:
@@ -44,6 +45,7 @@ mod proof;
 mod routes;
 mod scm;
 mod status;
+mod workers;
 
 pub use access::{GatewayConnector, Gateways};
 pub use api::Operators;
@@ -69,6 +71,7 @@ fn all_routes() -> impl Iterator<Item = routes::Route> {
         openapi::routes(),
         scm::routes(),
         status::routes(),
+        workers::routes(),
     ]
     .into_iter()
     .flatten()

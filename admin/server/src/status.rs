@@ -15,10 +15,11 @@ use wire::block::Replication;
 use wire::clock::{self, UnixMs};
 use wire::group::{GroupInfo, MemberRole};
 use wire::operator::{
-    DamagedRow, DatanodeInfo, GetOmOverview, GetRepair, GetScmOverview, ListDatanodes,
-    LivenessInfo, OmOverview, OperationalInfo,
+    DamagedRow, DatanodeInfo, GetLifecycle, GetOmOverview, GetRepair, GetScmOverview,
+    ListDatanodes, LivenessInfo, OmOverview, OperationalInfo,
 };
 use wire::scm::DiskReport;
+use wire::worker::{LIFECYCLE_WORKER, ListPausedWorkers};
 
 use crate::api::Operators;
 use crate::damage;
@@ -52,8 +53,10 @@ async fn get(operators: &Operators, _: GetStatus) -> ApiResult<ClusterStatus> {
     let datanodes = patient(operators.scm(ListDatanodes {}));
     let repair = patient(operators.scm(GetRepair {}));
     let damage = patient(damage::find(operators, KEYS_NAMED_MAX));
-    let ((om_group, scm_group), om, scm, datanodes, repair, damage) =
-        join!(join(om_group, scm_group), om, scm, datanodes, repair, damage);
+    let paused = patient(operators.scm(ListPausedWorkers {}));
+    let lifecycle = patient(operators.om(GetLifecycle {}));
+    let ((om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage) =
+        join!(join(om_group, scm_group), om, scm, datanodes, repair, paused, lifecycle, damage);
     let mut problems = silences(&[
         ("om", om_group.as_ref().err()),
         ("om", om.as_ref().err()),
@@ -61,6 +64,7 @@ async fn get(operators: &Operators, _: GetStatus) -> ApiResult<ClusterStatus> {
         ("scm", scm.as_ref().err()),
         ("scm", datanodes.as_ref().err()),
         ("scm", repair.as_ref().err()),
+        ("scm", paused.as_ref().err()),
     ]);
     if let Err(error) = &damage
         && problems.is_empty()
@@ -71,6 +75,12 @@ async fn get(operators: &Operators, _: GetStatus) -> ApiResult<ClusterStatus> {
             "ask again; if it fails again, look at the log of the leaders of om and scm",
         ));
     }
+
+    problems.extend(paused.iter().flatten().map(|name| paused_worker(name)));
+    if lifecycle.is_ok_and(|lifecycle| lifecycle.is_paused) {
+        problems.push(paused_worker(LIFECYCLE_WORKER));
+    }
+
     let status = ClusterStatus {
         problems,
         om_group: om_group.ok(),
@@ -112,6 +122,13 @@ fn silent(service: &str, error: &str) -> Problem {
     let action = "start the meta nodes and look at their logs: a majority of them must run and \
                   reach one another";
     critical(what, action)
+}
+
+fn paused_worker(name: &str) -> Problem {
+    warning(
+        format!("the worker {name} is paused"),
+        format!("its work waits until you resume it: ferrozone admin workers resume {name}"),
+    )
 }
 
 fn critical(what: impl Into<String>, action: impl Into<String>) -> Problem {

@@ -42,6 +42,7 @@ use wire::om::{
 use wire::operator::*;
 use wire::scm::{ContainerState, DiskReport, ScmReply, ScmRequest};
 use wire::status::{Failure, Status};
+use wire::worker::{NodeWorkers, WorkerActivity, WorkerStatus};
 
 const NOW_LONG_AGO_MS: u64 = 1_000_000;
 
@@ -125,6 +126,11 @@ fn group(name: &str) -> GroupInfo {
         members: vec![member(1, true), member(2, true), member(3, false)],
         vote: 1,
     }
+}
+
+fn worker_report(node: &str, age_ms: u64, name: &str, activity: WorkerActivity) -> NodeWorkers {
+    let worker = WorkerStatus { name: name.to_owned(), activity, ..WorkerStatus::default() };
+    NodeWorkers { node: node.to_owned(), age_ms, workers: vec![worker] }
 }
 
 fn key_blocks() -> KeyBlocks {
@@ -310,6 +316,14 @@ impl ScmService for Fake {
                 ScmReply::RaiseReplication(Raised { containers: 1, next: None })
             }
             Q::ListPipelines(_) => ScmReply::ListPipelines(Vec::new()),
+            Q::PauseWorker(_) => ScmReply::PauseWorker(()),
+            Q::ListPausedWorkers(_) => ScmReply::ListPausedWorkers(["deletion".to_owned()].into()),
+            Q::ListWorkers(_) => ScmReply::ListWorkers(vec![
+                worker_report("m1", 0, "deletion", WorkerActivity::Paused),
+                worker_report("m2", 0, "deletion", WorkerActivity::Idle),
+                worker_report("m3", 60_000, "deletion", WorkerActivity::Paused),
+                worker_report("m4", 0, "lifecycle", WorkerActivity::Paused),
+            ]),
             Q::GetRepair(_) => ScmReply::GetRepair(RepairInfo {
                 missing: 1,
                 under_replicated: 2,
@@ -591,6 +605,14 @@ const CALLS: &[(&str, &str, &str, &str, &str)] = &[
     ),
     ("GET", "/api/v1/pipelines", "/api/v1/pipelines", "", "scm ListPipelines"),
     ("GET", "/api/v1/repair", "/api/v1/repair", "", "scm GetRepair"),
+    ("GET", "/api/v1/workers", "/api/v1/workers", "", "scm ListWorkers"),
+    (
+        "PUT",
+        "/api/v1/workers/{name}/paused",
+        "/api/v1/workers/repair/paused",
+        r#"{"is_paused":true}"#,
+        "scm PauseWorker",
+    ),
     ("GET", "/api/v1/groups/{group}", "/api/v1/groups/om", "", "om GetGroup"),
     (
         "POST",
@@ -983,6 +1005,14 @@ async fn key_is_found_down_to_its_disks() {
 }
 
 #[tokio::test]
+async fn a_worker_is_paused_only_if_a_fresh_report_confirms_it() {
+    let (_, list) = api().call("GET", "/api/v1/workers", "").await;
+    let workers = list["workers"].as_array().unwrap();
+    let states: Vec<_> = workers.iter().map(|worker| worker["state"].as_str().unwrap()).collect();
+    assert_eq!(states, ["paused", "pausing", "unknown", "starting"]);
+}
+
+#[tokio::test]
 async fn status_says_the_worst_first() {
     let api = api();
     let status =
@@ -996,6 +1026,7 @@ async fn status_says_the_worst_first() {
         "disk /d1 of datanode d1 is more than 90% full",
         "2 containers with too few replicas",
         "freed blocks have waited",
+        "the worker deletion is paused",
     ] {
         assert!(words.iter().any(|word| word.starts_with(part)), "{part:?} not in {words:?}");
     }

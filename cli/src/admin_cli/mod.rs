@@ -4,7 +4,7 @@
 //! * `status`: problems, then the cluster at a glance. `group`: OM, SCM and their Raft groups.
 //!   `membership`: adding and removing members. `datanode`, `container`, `repair`, `locate`
 //!   (`where`), `damage`: one resource each. `access`: who may do what. `encryption_key`: keys of
-//!   the built-in key service.
+//!   the built-in key service. `workers`: background jobs.
 //!
 //! A command calls the API, then shows a table for people, or with `--json` the API's own answer.
 //! The functions that make the text depend only on the answer and the current time, so that tests
@@ -28,6 +28,7 @@ mod locate;
 mod membership;
 mod repair;
 mod status;
+mod workers;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -113,6 +114,9 @@ enum AdminCommand {
     /// Show what lifecycle rules removed, and try rules before they remove anything.
     #[command(subcommand)]
     Lifecycle(lifecycle::LifecycleCommand),
+    /// List, pause and resume background jobs, such as deletion and repair.
+    #[command(subcommand)]
+    Workers(workers::WorkersCommand),
     /// Show why a request was refused, and what a user may do.
     #[command(subcommand)]
     Access(access::AccessCommand),
@@ -158,6 +162,7 @@ pub(crate) async fn run(args: AdminArgs) -> anyhow::Result<ExitCode> {
             locate::run(&screen, &key, version_id).await?;
         }
         AdminCommand::Lifecycle(command) => lifecycle::run(&screen, command).await?,
+        AdminCommand::Workers(command) => workers::run(&screen, command).await?,
         AdminCommand::Access(command) => access::run(&screen, command).await?,
         AdminCommand::EncryptionKey(command) => encryption_key::run(&screen, command).await?,
         AdminCommand::Damage => damage::run(&screen).await?,

@@ -66,7 +66,7 @@ impl Gateway {
         om: Arc<dyn OmService>,
         datanodes: Arc<Datanodes>,
     ) -> Result<Arc<Self>, CallError> {
-        let session = Session::of_gateway(om, config.address.clone()).await?;
+        let session = Session::of_gateway(om, config.address.clone(), &config.workers).await?;
         let writer = KeyWriter::new(session.clone(), datanodes.clone());
         let reader = KeyReader::new(session.clone(), datanodes);
         let keys = SigningKeys::new(&config);

@@ -18,16 +18,16 @@
 //! Not here: block ids on loan (see `loans`), who leads OM (see `failover`).
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use platform::task;
-use tokio::time::{sleep, timeout};
+use platform::worker::{Progress, Spec, Worker, Workers};
+use tokio::time::timeout;
 use wire::host::HostPort;
 use wire::ids::SessionId;
 use wire::om::{EndSession, OmCall, OpenSession, Rejection, RenewSession, WriteContext};
-use wire::status::Status;
+use wire::status::{Failure, Status};
 
 use crate::service::{CallError, OmService, call_om};
 
@@ -70,13 +70,15 @@ impl Session {
     /// Opens a session and renews it until it is dropped. `om` must find the leader and repeat
     /// calls itself, as [`OmClient`](crate::failover::OmClient) does.
     pub async fn open(om: Arc<dyn OmService>) -> Result<Arc<Self>, CallError> {
-        Self::of_gateway(om, None).await
+        Self::of_gateway(om, None, &Workers::default()).await
     }
 
     /// Like [`Self::open`], and tells OM the address at which other nodes reach the gateway.
+    /// The renewal runs among `workers`, where operators see it.
     pub async fn of_gateway(
         om: Arc<dyn OmService>,
         gateway: Option<HostPort>,
+        workers: &Workers,
     ) -> Result<Arc<Self>, CallError> {
         let id = match open_at(om.as_ref(), &gateway).await {
             Err(CallError::Failed(failure)) if failure.status == Status::DiskFull => {
@@ -88,7 +90,7 @@ impl Session {
         let numbers = Mutex::new(Numbers::of(id));
         let session =
             Arc::new(Self { om, gateway, numbers, reopening: tokio::sync::Mutex::new(()) });
-        task::spawn(renew(Arc::downgrade(&session)));
+        workers.start(&session, Renewal);
         Ok(session)
     }
 
@@ -199,23 +201,37 @@ async fn open_at(om: &dyn OmService, gateway: &Option<HostPort>) -> Result<Sessi
     call_om(om, OpenSession { nonce: wire::random::array(), gateway: gateway.clone() }).await
 }
 
-async fn renew(session: Weak<Session>) {
-    loop {
-        sleep(RENEW_INTERVAL).await;
-        let Some(session) = session.upgrade() else { return };
+/// Renews a session, and opens another one if OM has ended it.
+struct Renewal;
+
+impl Worker for Renewal {
+    type Owner = Session;
+
+    fn spec(&self, _: &Session) -> Spec {
+        Spec {
+            essential: Some("OM ends a silent session, and its uploads fail"),
+            rests_first: true,
+            is_quiet: true,
+            ..Spec::new("session-renewal", "renewals", RENEW_INTERVAL)
+        }
+    }
+
+    async fn turn(&mut self, session: &Arc<Session>) -> Result<Progress, Failure> {
         let (id, acknowledged) = {
             let numbers = session.numbers.lock();
             (numbers.session, numbers.acknowledged())
         };
-        match call_om(session.om.as_ref(), RenewSession { session: id, acknowledged }).await {
+
+        let renewed = match session.call(RenewSession { session: id, acknowledged }).await {
             Err(CallError::Rejected(Rejection::SessionEnded)) => {
-                if let Err(error) = session.reopen(id).await {
+                session.reopen(id).await.inspect_err(|error| {
                     tracing::warn!(%error, "session could not be opened again");
-                }
+                })
             }
-            Err(error) => tracing::debug!(%error, "session could not be renewed"),
-            Ok(()) => {}
-        }
+            result => result,
+        };
+        renewed.map_err(|error| Failure::new(Status::Retry, error.to_string()))?;
+        Ok(Progress::done(1))
     }
 }
 
@@ -225,7 +241,6 @@ mod tests {
 
     use async_trait::async_trait;
     use wire::om::{OmReply, OmRequest, ReleaseBlocks};
-    use wire::status::Failure;
 
     use super::*;
     use crate::failover::OmClient;

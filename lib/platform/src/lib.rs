@@ -14,6 +14,7 @@
 //! | `simulated` | a disk in memory that forgets what was not synced |
 //! | `task` | tasks and blocking work |
 //! | `actor` | a loop that owns its state and takes inputs from a queue: a thread or a task |
+//! | `worker` | periodic jobs that operators can see and pause |
 //! | `watch` | one value that many tasks wait for, and wake in the order in which they came |
 //! | `abort` | the end of the process, or of a simulated node |
 //! | `node` | which simulated node is running, and how it is paused and ended |
@@ -33,3 +34,4 @@ pub mod pages;
 pub mod simulated;
 pub mod task;
 pub mod watch;
+pub mod worker;

@@ -7,8 +7,14 @@
 //!
 //! Not here: limits on memory (the gateway has one for bodies, and one for connections).
 
+use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
+
+use wire::status::Failure;
+
+use crate::task;
+use crate::worker::{Progress, Spec, Worker, Workers};
 
 /// How often the size of the process is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -18,27 +24,40 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(300);
 /// far. Asking keeps other threads from allocating memory for some milliseconds.
 const TRIM_THRESHOLD_BYTES: u64 = 64 << 20;
 
-/// Starts a thread that regularly makes the allocator return unused memory.
-/// Fails if no thread can be started.
-pub fn give_back_freed() -> io::Result<()> {
-    let watch = || {
-        let mut least = resident_bytes();
-        let mut pause = CHECK_INTERVAL;
-        loop {
-            std::thread::sleep(pause);
-            let before = resident_bytes();
-            if before > least + TRIM_THRESHOLD_BYTES {
-                trim();
-            }
+/// Starts a worker that regularly makes the allocator return unused memory.
+pub fn give_back_freed(workers: &Arc<Workers>) {
+    workers.start(workers, Trim { smallest_bytes: resident_bytes(), interval: CHECK_INTERVAL });
+}
 
-            let is_in_use = before > least + TRIM_THRESHOLD_BYTES
-                && resident_bytes() + TRIM_THRESHOLD_BYTES / 4 > before;
-            pause = if is_in_use { (pause * 2).min(CHECK_INTERVAL_MAX) } else { CHECK_INTERVAL };
-            least = least.min(resident_bytes());
+struct Trim {
+    /// The smallest size of the process so far.
+    smallest_bytes: u64,
+    interval: Duration,
+}
+
+impl Worker for Trim {
+    type Owner = Workers;
+
+    fn spec(&self, _: &Workers) -> Spec {
+        Spec { rests_first: true, ..Spec::new("memory-trim", "bytes", self.interval) }
+    }
+
+    async fn turn(&mut self, _: &Arc<Workers>) -> Result<Progress, Failure> {
+        let before = resident_bytes();
+        let has_grown = before > self.smallest_bytes + TRIM_THRESHOLD_BYTES;
+        if has_grown {
+            // This fails only while the runtime shuts down.
+            let _ = task::spawn_blocking(trim).await;
         }
-    };
 
-    std::thread::Builder::new().name("memory".to_owned()).spawn(watch).map(drop)
+        let after = resident_bytes();
+        let returned = before.saturating_sub(after);
+        let is_in_use = has_grown && returned < TRIM_THRESHOLD_BYTES / 4;
+        self.interval =
+            if is_in_use { (self.interval * 2).min(CHECK_INTERVAL_MAX) } else { CHECK_INTERVAL };
+        self.smallest_bytes = self.smallest_bytes.min(after);
+        Ok(Progress::done(returned))
+    }
 }
 
 /// Returns the memory that this process uses in bytes, or 0 if the system does not tell.

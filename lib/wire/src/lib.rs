@@ -28,4 +28,5 @@ pub mod segments;
 pub mod status;
 pub mod storage_class;
 pub mod version_id;
+pub mod worker;
 pub mod world;

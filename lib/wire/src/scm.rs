@@ -1,5 +1,7 @@
 //! Calls of the Storage Container Manager (SCM), which manages containers and datanodes.
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +18,7 @@ use crate::operator::{
     PipelineInfo, RaiseReplication, Raised, RepairInfo, ScmOverview, SetDatanode,
     TransferLeadership,
 };
+use crate::worker::{ListPausedWorkers, ListWorkers, NodeWorkers, PauseWorker, ReportWorkers};
 
 /// The state of a container. It only moves forward in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
@@ -251,6 +254,10 @@ service_calls! {
     read ListUnreadableBlocks => Vec<BlockId>,
     once LiveBlockList => (),
     once BlocksReadBack => (),
+    once ReportWorkers => BTreeSet<String>,
+    read ListWorkers => Vec<NodeWorkers>,
+    read ListPausedWorkers => BTreeSet<String>,
+    change PauseWorker => (),
 }
 
 /// A datanode registers and reports all its replicas.

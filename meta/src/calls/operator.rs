@@ -18,6 +18,7 @@ use wire::operator::{
     ListContainerKeys, ListDamagedRows, ListKeysOfBlocks, ListNamespaceBuckets, ListVolumes,
     NamespaceBucket, OmOverview, PAGE_MAX, PreviewLifecycle, VolumeInfo, WhereKey,
 };
+use wire::worker::LIFECYCLE_WORKER;
 
 use super::Handle;
 use crate::calls::clock;
@@ -31,7 +32,7 @@ use crate::state::{
     COUNTED_MAX, RowsExt, Stop, bucket, damage, deletion, end_of, layout, namespace, version,
     volume,
 };
-use crate::workers::{LIFECYCLE_WORKER, lifecycle_status, preview_lifecycle};
+use crate::workers::{lifecycle_status, preview_lifecycle};
 
 impl Handle for GetOmOverview {
     async fn handle(self, om: &Om, _: &LeaderMemory) -> Result<OmOverview, CallError> {
@@ -88,8 +89,8 @@ impl Handle for GetLifecycle {
     async fn handle(self, om: &Om, memory: &LeaderMemory) -> Result<LifecycleStatus, CallError> {
         let view = om.view().await?;
         let status = lifecycle_status(om, memory, &view).map_err(|error| om.store_error(&error))?;
-        let worker =
-            om.workers().status().into_iter().find(|worker| worker.name == LIFECYCLE_WORKER);
+        let workers = om.config().workers.report().statuses();
+        let worker = workers.into_iter().find(|worker| worker.name == LIFECYCLE_WORKER);
         Ok(LifecycleStatus { error: worker.and_then(|worker| worker.last_error), ..status })
     }
 }

@@ -12,14 +12,6 @@ use std::collections::VecDeque;
 /// worker's interval.
 const NOTES: u64 = 32;
 
-/// A log for each age that workers wait for.
-#[derive(Default)]
-pub(crate) struct Ages {
-    pub(super) grace: AgeLog,
-    pub(super) loans: AgeLog,
-    pub(super) uploads: AgeLog,
-}
-
 /// When indexes were applied.
 #[derive(Default)]
 pub(super) struct AgeLog {

@@ -16,14 +16,17 @@
 //! (see `state::damage`).
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use consensus::{ReadView, Rows, StoreError, Table};
 use platform::task;
+use platform::worker::{Progress, Spec, Worker};
 use wire::clock;
 use wire::ids::{BlockId, LocalId};
 use wire::scm::{CHECKED_BLOCKS_MAX, CheckBlocks, LiveBlockList, WantedBlockList};
 use wire::status::{Failure, Status};
 
+use super::spec;
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
 use crate::server::Om;
@@ -35,12 +38,16 @@ const ROWS_MAX: usize = 20_000;
 /// Number of bytes of blocks after which a list that SCM asked for ends. A datanode reads them all
 /// before it answers.
 const LIST_BYTES: u64 = 512 << 20;
+/// Maximum number of rows per second, so that it uses about a hundredth of a processor.
+const ROWS_PER_SECOND: u64 = 20_000;
+/// Milliseconds between two turns that find nothing to do.
+const INTERVAL_MS: u64 = 1000;
 /// Pause between two complete passes, in milliseconds.
 const PAUSE_MS: u64 = 24 * 3600 * 1000;
 
 /// Where the inspection continues.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Place {
+struct Place {
     table: usize,
     from: Vec<u8>,
     /// Not before this time, in steady milliseconds.
@@ -58,40 +65,78 @@ struct Page {
     next: Option<Place>,
 }
 
-pub(super) async fn inspect(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let wanted_lists = std::mem::take(&mut *memory.wanted_lists.lock());
-    for wanted in wanted_lists {
-        if let Err(failure) = send_list(om, memory, wanted).await {
-            // SCM asks again.
-            tracing::debug!(container = %wanted.container, %failure, "a list of live blocks was not sent");
-        }
+/// Reads one page of rows in each turn.
+#[derive(Default)]
+pub(super) struct Inspection {
+    next: Place,
+}
+
+impl Worker for Inspection {
+    type Owner = Om;
+
+    fn spec(&self, _: &Om) -> Spec {
+        Spec { rate_limit: Some(ROWS_PER_SECOND), ..spec("inspection", "rows", INTERVAL_MS) }
     }
 
-    let now_ms = clock::steady_ns() / 1_000_000;
-    let place = memory.inspected();
-    if now_ms < place.not_before_ms {
-        return Ok(0);
-    }
-    let view = om.applied_view()?;
-    let read = task::spawn_blocking(move || read_page(&view, place)).await;
-    let page = read.map_err(|_| Failure::new(Status::Internal, "a read has died"))?;
-    let page = page.map_err(|error| om.fault(&error))?;
-    if !om.has_peers() {
-        for (table, row_key) in page.damaged {
-            om.count_damaged(memory, table, &[row_key]);
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        let memory = &*om.leading()?;
+
+        let now_ms = clock::steady_ns() / 1_000_000;
+        let place = self.next.clone();
+        if now_ms < place.not_before_ms {
+            return Ok(Progress::done(0));
         }
-    }
-    for (from, check) in page.checks {
-        if let Err(failure) = memory.call(check).await {
-            // SCM is unavailable or busy. The next turn makes this list again.
-            tracing::debug!(%failure, "scm takes no list of live blocks");
-            memory.set_inspected(Place { table: BLOCK.index(), from, not_before_ms: 0 });
-            return Ok(0);
+
+        let view = om.applied_view()?;
+        let read = task::spawn_blocking(move || read_page(&view, place)).await;
+        let page = read.map_err(|_| Failure::new(Status::Internal, "a read has died"))?;
+        let page = page.map_err(|error| om.fault(&error))?;
+        if !om.has_peers() {
+            for (table, row_key) in page.damaged {
+                om.count_damaged(memory, table, &[row_key]);
+            }
         }
+
+        for (from, check) in page.checks {
+            if let Err(failure) = memory.call(check).await {
+                // SCM is unavailable or busy. The next turn makes this list again.
+                tracing::debug!(%failure, "scm takes no list of live blocks");
+                self.next = Place { table: BLOCK.index(), from, not_before_ms: 0 };
+                return Ok(Progress::done(0));
+            }
+        }
+
+        let rest = Place { not_before_ms: now_ms.saturating_add(PAUSE_MS), ..Place::default() };
+        let has_more = page.next.is_some();
+        self.next = page.next.unwrap_or(rest);
+        Ok(Progress { has_more, ..Progress::done(page.rows as u64) })
     }
-    let rest = Place { not_before_ms: now_ms.saturating_add(PAUSE_MS), ..Place::default() };
-    memory.set_inspected(page.next.unwrap_or(rest));
-    Ok(page.rows as u64)
+}
+
+/// Sends the lists of live blocks that SCM has asked for.
+pub(super) struct BlockLists;
+
+impl Worker for BlockLists {
+    type Owner = Om;
+
+    fn spec(&self, _: &Om) -> Spec {
+        let essential = Some("repair and decommission wait for its lists");
+        Spec { essential, is_quiet: true, ..spec("block-lists", "lists", INTERVAL_MS) }
+    }
+
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        let memory = om.leading()?;
+        let wanted_lists = std::mem::take(&mut *memory.wanted_lists.lock());
+
+        let mut result = Ok(Progress::done(wanted_lists.len() as u64));
+        for wanted in wanted_lists {
+            // SCM asks again for a list that was not sent.
+            if let Err(failure) = send_list(om, &memory, wanted).await {
+                result = Err(failure);
+            }
+        }
+        result
+    }
 }
 
 async fn send_list(om: &Om, memory: &LeaderMemory, wanted: WantedBlockList) -> Result<(), Failure> {

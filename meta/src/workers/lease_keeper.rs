@@ -7,14 +7,18 @@
 //! Not here: which lease a loan comes from (see `calls::loan`).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use consensus::Rows;
+use platform::worker::{Progress, Spec, Worker};
+use tokio::sync::Notify;
 use wire::block::Replication;
 use wire::ids::{ContainerId, DatanodeId, LeaseId};
 use wire::limits::LEASE_IDS;
 use wire::scm::{GrantLease, SyncLeases};
 use wire::status::Failure;
 
+use super::spec;
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
 use crate::server::Om;
@@ -28,15 +32,31 @@ const IDS_LOW: u64 = LEASE_IDS / 8;
 const LEASES_AT_ONCE_MAX: usize = 256;
 
 /// Compares leases with SCM, then asks for what is missing.
-pub(super) async fn keep(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let _leasing = memory.leasing.lock().await;
-    learn_defaults(om, memory).await?;
-    let synced = sync(om, memory).await;
-    memory.set_awaited(None, synced.as_ref().err().cloned());
-    let topped_up = top_up_all(om, memory).await;
-    let leases = publish(om, memory)?;
-    om.metrics().leases.set(leases.iter().filter(|(_, row)| row.left() > 0).count() as f64);
-    Ok(synced? + topped_up?)
+pub(super) struct LeaseKeeper(pub(super) Arc<LeaderMemory>);
+
+impl Worker for LeaseKeeper {
+    type Owner = Om;
+
+    fn spec(&self, om: &Om) -> Spec {
+        let essential = Some("writes need its block ids, and reads its token keys");
+        Spec { essential, ..spec("lease-keeper", "leases", om.config().lease_interval_ms) }
+    }
+
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        let memory = &*self.0;
+        let _leasing = memory.leasing.lock().await;
+        learn_defaults(om, memory).await?;
+        let synced = sync(om, memory).await;
+        memory.set_awaited(None, synced.as_ref().err().cloned());
+        let topped_up = top_up_all(om, memory).await;
+        let leases = publish(om, memory)?;
+        om.metrics().leases.set(leases.iter().filter(|(_, row)| row.left() > 0).count() as f64);
+        Ok(Progress::done(synced? + topped_up?))
+    }
+
+    fn wake_signal(&self) -> Option<&Notify> {
+        Some(&self.0.wanted)
+    }
 }
 
 /// Learns the default replication, for which leases are held ahead of need. The first leader of a

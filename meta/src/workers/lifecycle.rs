@@ -25,6 +25,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -32,6 +33,7 @@ use base64::engine::general_purpose::STANDARD;
 use client::service::CallError;
 use consensus::{ReadView, StoreError};
 use platform::task;
+use platform::worker::{Progress, Spec, Worker};
 use wire::clock::{self, UnixMs};
 use wire::ids::{BucketId, SessionId};
 use wire::lifecycle::{Day, Lifecycle};
@@ -45,8 +47,10 @@ use wire::operator::{
     RulePreview,
 };
 use wire::status::{Failure, Status};
+use wire::worker::LIFECYCLE_WORKER;
 
 use super::reclaim::propose;
+use super::{check_clock, queue_progress, spec};
 use crate::config::OmConfig;
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
@@ -63,6 +67,8 @@ use crate::state::{RowsExt, Stop, bucket, bucket_config, end_of, usage};
 const ROWS_MAX: usize = 20_000;
 /// Maximum number of things that one turn removes or moves.
 const FOUND_MAX: usize = 1024;
+/// Milliseconds between two pages that removed little. A shorter day shortens it.
+const PAGE_INTERVAL_MS: u64 = 1000;
 /// How often the worker looks for buckets that wait. A shorter day shortens it.
 const LOOK_INTERVAL_MS: u64 = 60_000;
 /// How often the progress is stored.
@@ -188,28 +194,48 @@ fn read_died() -> Failure {
 }
 
 /// Looks through the buckets that wait, as far as one turn goes.
-pub(super) async fn expire(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    if steady_ms() < memory.lifecycle.lock().look_ms {
-        return Ok(0);
+pub(super) struct LifecycleWorker;
+
+impl Worker for LifecycleWorker {
+    type Owner = Om;
+
+    fn spec(&self, om: &Om) -> Spec {
+        let interval_ms = PAGE_INTERVAL_MS.min(om.config().lifecycle_day.ms() / 10);
+        spec(LIFECYCLE_WORKER, "versions", interval_ms)
     }
-    if is_paused(om)? {
-        return Ok(0);
-    }
-    let view = om.applied_view()?;
-    let look = move || Ok::<_, StoreError>((ruled(&view)?, view.row(META, META_LIFECYCLE)?));
-    let looked = task::spawn_blocking(look).await.map_err(|_| read_died())?;
-    let (ruled, stored) = looked.map_err(|error| om.fault(&error))?;
-    let (waiting, mut place) = waiting(om, memory, ruled, stored);
-    let (mut rows, mut removed) = (0, 0);
-    for bucket in waiting {
-        let page = expire_in(om, memory, &bucket, std::mem::take(&mut place)).await?;
-        rows += page.0;
-        removed += page.1;
-        if rows >= ROWS_MAX || removed >= FOUND_MAX as u64 {
-            break;
+
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        check_clock(om)?;
+        let memory = &*om.leading()?;
+
+        if steady_ms() < memory.lifecycle.lock().look_ms || is_paused(om)? {
+            return Ok(Progress::done(0));
         }
+
+        let view = om.applied_view()?;
+        let look = move || Ok::<_, StoreError>((ruled(&view)?, view.row(META, META_LIFECYCLE)?));
+        let looked = task::spawn_blocking(look).await.map_err(|_| read_died())?;
+        let (ruled, stored) = looked.map_err(|error| om.fault(&error))?;
+        let (waiting, mut place) = waiting(om, memory, ruled, stored);
+
+        let (mut rows, mut removed) = (0, 0);
+        for bucket in waiting {
+            let page = expire_in(om, memory, &bucket, std::mem::take(&mut place)).await?;
+            rows += page.0;
+            removed += page.1;
+            if rows >= ROWS_MAX || removed >= FOUND_MAX as u64 {
+                break;
+            }
+        }
+        Ok(queue_progress(removed))
     }
-    Ok(removed)
+
+    fn is_paused_by(&self, om: &Om) -> bool {
+        // If the row cannot be read, the turn fails and reports that.
+        om.group()
+            .view()
+            .is_ok_and(|view| matches!(view.row::<u64>(META, META_LIFECYCLE_PAUSED), Ok(Some(_))))
+    }
 }
 
 /// Does what is due in the next page of a bucket. Returns how many rows it has read, and how much

@@ -6,8 +6,11 @@
 //!
 //! Not here: what the commands do (see `state`).
 
+use std::sync::Arc;
+
 use client::service::CallError;
 use consensus::Table;
+use platform::worker::{Progress, Spec, Worker};
 use serde_bytes::ByteBuf;
 use wire::clock;
 use wire::ids::{BlockId, ContainerId, LocalId};
@@ -16,7 +19,7 @@ use wire::scm::LogDeletions;
 use wire::status::Failure;
 
 use super::age::AgeLog;
-use super::{BACKLOG_COUNTED_MAX, STEPS_MAX};
+use super::{BACKLOG_COUNTED_MAX, STEPS_MAX, check_clock, queue_progress, spec};
 use crate::error::failure_of;
 use crate::leases::LeaderMemory;
 use crate::server::Om;
@@ -61,61 +64,97 @@ fn older_than(om: &Om, log: &mut AgeLog, age_ms: u64) -> Result<Cutoff, Failure>
 }
 
 /// Returns what was freed or queued so long ago that no reader needs it.
-fn past_grace(om: &Om, memory: &LeaderMemory) -> Result<Cutoff, Failure> {
+fn past_grace(om: &Om, ages: &mut AgeLog) -> Result<Cutoff, Failure> {
     if wire::planted::gc_without_grace() {
         return Ok(Cutoff::before(u64::MAX));
     }
     let grace_ms = om.delete_grace_ms();
-    older_than(om, &mut memory.ages.lock().grace, grace_ms)
+    older_than(om, ages, grace_ms)
 }
 
-pub(super) async fn end_silent_sessions(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let mut sessions = Vec::new();
-    let mut from = Vec::new();
-    loop {
-        let page =
-            om.applied_view()?.readable_rows::<SessionRow>(SESSION, &from, None, ROWS_SEEN_MAX);
-        let page = page.map_err(|error| om.fault(&error))?;
-        om.count_damaged(memory, SESSION, &page.damaged);
-        let live = page.rows.iter().filter(|(_, row)| !row.is_ended);
-        sessions.extend(live.filter_map(|(row_key, _)| session::id_of(row_key)));
-        let Some(next) = page.next else { break };
-        from = next;
-    }
-    let mut done = 0;
-    for session in memory.silent_sessions(&sessions, om.config().session_silence_ms) {
-        if memory.is_given_up(SESSION.name(), &session.to_be_bytes()) {
-            continue;
-        }
-        tracing::info!(%session, "session was silent for too long and ends");
-        match propose(om, EndSession { session }).await? {
-            Some(_) => done += 1,
-            None => give_up(om, memory, SESSION, &session.to_be_bytes()),
+/// Ends the sessions of gateways that were silent for too long.
+pub(super) struct SessionExpiry;
+
+impl Worker for SessionExpiry {
+    type Owner = Om;
+
+    fn spec(&self, om: &Om) -> Spec {
+        let essential = Some("the sessions and loans of dead gateways would pile up");
+        // A session ends late by at most a tenth of the silence.
+        Spec {
+            essential,
+            ..spec("session-expiry", "sessions", om.config().session_silence_ms / 10)
         }
     }
-    Ok(done)
+
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        let memory = &*om.leading()?;
+
+        let mut sessions = Vec::new();
+        let mut from = Vec::new();
+        loop {
+            let page =
+                om.applied_view()?.readable_rows::<SessionRow>(SESSION, &from, None, ROWS_SEEN_MAX);
+            let page = page.map_err(|error| om.fault(&error))?;
+            om.count_damaged(memory, SESSION, &page.damaged);
+            let live = page.rows.iter().filter(|(_, row)| !row.is_ended);
+            sessions.extend(live.filter_map(|(row_key, _)| session::id_of(row_key)));
+            let Some(next) = page.next else { break };
+            from = next;
+        }
+
+        let mut done = 0;
+        for session in memory.silent_sessions(&sessions, om.config().session_silence_ms) {
+            if memory.is_given_up(SESSION.name(), &session.to_be_bytes()) {
+                continue;
+            }
+            tracing::info!(%session, "session was silent for too long and ends");
+            match propose(om, EndSession { session }).await? {
+                Some(_) => done += 1,
+                None => give_up(om, memory, SESSION, &session.to_be_bytes()),
+            }
+        }
+        Ok(Progress::done(done))
+    }
 }
 
-pub(super) async fn expire_loans(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let cutoff =
-        older_than(om, &mut memory.ages.lock().loans, om.config().open_key_expire_after_ms)?;
-    let mut from: Vec<u8> = Vec::new();
-    let mut done = 0;
-    loop {
-        let page = om.applied_view()?.readable_rows::<LoanRow>(LOAN, &from, None, ROWS_SEEN_MAX);
-        let page = page.map_err(|error| om.fault(&error))?;
-        om.count_damaged(memory, LOAN, &page.damaged);
-        let old = page.rows.iter().filter(|(row_key, row)| {
-            cutoff.covers(&row.id.to_be_bytes(), row.taken_ms)
-                && !memory.is_given_up(LOAN.name(), row_key)
-        });
-        let taken_before_ms = old.clone().map(|(_, row)| row.taken_ms + 1).max().unwrap_or(0);
-        let old: Vec<_> = old.map(|(row_key, _)| first_of(row_key)).collect();
-        for loans in old.chunks(LOANS_ENDED_MAX) {
-            done += end_loans(om, memory, loans, taken_before_ms).await?;
+/// Ends loans that are older than `open_key_expire_after_ms`.
+#[derive(Default)]
+pub(super) struct LoanExpiry {
+    ages: AgeLog,
+}
+
+impl Worker for LoanExpiry {
+    type Owner = Om;
+
+    fn spec(&self, om: &Om) -> Spec {
+        spec("loan-expiry", "loans", om.config().open_key_scan_interval_ms)
+    }
+
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        check_clock(om)?;
+        let memory = &*om.leading()?;
+
+        let cutoff = older_than(om, &mut self.ages, om.config().open_key_expire_after_ms)?;
+        let mut from: Vec<u8> = Vec::new();
+        let mut done = 0;
+        loop {
+            let page =
+                om.applied_view()?.readable_rows::<LoanRow>(LOAN, &from, None, ROWS_SEEN_MAX);
+            let page = page.map_err(|error| om.fault(&error))?;
+            om.count_damaged(memory, LOAN, &page.damaged);
+            let old = page.rows.iter().filter(|(row_key, row)| {
+                cutoff.covers(&row.id.to_be_bytes(), row.taken_ms)
+                    && !memory.is_given_up(LOAN.name(), row_key)
+            });
+            let taken_before_ms = old.clone().map(|(_, row)| row.taken_ms + 1).max().unwrap_or(0);
+            let old: Vec<_> = old.map(|(row_key, _)| first_of(row_key)).collect();
+            for loans in old.chunks(LOANS_ENDED_MAX) {
+                done += end_loans(om, memory, loans, taken_before_ms).await?;
+            }
+            let Some(next) = page.next else { return Ok(Progress::done(done)) };
+            from = next;
         }
-        let Some(next) = page.next else { return Ok(done) };
-        from = next;
     }
 }
 
@@ -140,51 +179,85 @@ async fn end_loans(
     Ok(done)
 }
 
-pub(super) async fn work_off(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let mut done = 0;
-    for _ in 0..STEPS_MAX {
-        let grace = past_grace(om, memory)?;
-        let is_given_up = |row_key: &[u8]| memory.is_given_up(WORK.name(), row_key);
-        let row_key = match work::next_due(&om.applied_view()?, grace, &is_given_up) {
-            Ok(Some(row_key)) => row_key,
-            Ok(None) => break,
-            Err(consensus::StoreError::Corrupt { row_key, .. }) => {
-                om.count_damaged(memory, WORK, &[row_key]);
-                continue;
-            }
-            Err(error) => return Err(om.fault(&error)),
-        };
-        match propose(om, WorkOff { row_key: row_key.clone().into() }).await? {
-            Some(count) => done += u64::from(count),
-            None => give_up(om, memory, WORK, &row_key),
-        }
-    }
-    Ok(done)
+/// Does queued work that was too large for one command.
+#[derive(Default)]
+pub(super) struct WorkQueue {
+    ages: AgeLog,
 }
 
-pub(super) async fn hand_over(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let mut done = 0;
-    for _ in 0..STEPS_MAX {
-        let grace = past_grace(om, memory)?;
-        let view = om.view().await.map_err(failure_of)?;
-        let due = deletion::due(view.as_ref(), grace).map_err(|error| om.fault(&error))?;
-        drop(view);
-        let Some(damaged) = due else { break };
-        om.count_damaged(memory, DELETED, &damaged);
-        let skip = damaged.into_iter().map(ByteBuf::from).collect();
-        let begin = BeginHandover {
-            freed_before_ms: grace.before_ms,
-            freed_until_index: grace.until_index,
-            count_max: HANDOVER_BLOCKS_MAX,
-            skip,
-        };
-        let Some(handover) = om.propose(begin).await.map_err(failure_of)? else { break };
-        done += hand_over_batch(om, memory, &handover).await?;
+impl Worker for WorkQueue {
+    type Owner = Om;
+
+    fn spec(&self, om: &Om) -> Spec {
+        spec("work-queue", "steps", om.config().work_interval_ms)
     }
-    let backlog = deletion::backlog(&om.applied_view()?, BACKLOG_COUNTED_MAX);
-    let (count, _) = backlog.map_err(|error| om.fault(&error))?;
-    om.metrics().deletion_backlog.set(count as f64);
-    Ok(done)
+
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        let memory = &*om.leading()?;
+
+        let mut done = 0;
+        for _ in 0..STEPS_MAX {
+            let grace = past_grace(om, &mut self.ages)?;
+            let is_given_up = |row_key: &[u8]| memory.is_given_up(WORK.name(), row_key);
+            let row_key = match work::next_due(&om.applied_view()?, grace, &is_given_up) {
+                Ok(Some(row_key)) => row_key,
+                Ok(None) => break,
+                Err(consensus::StoreError::Corrupt { row_key, .. }) => {
+                    om.count_damaged(memory, WORK, &[row_key]);
+                    continue;
+                }
+                Err(error) => return Err(om.fault(&error)),
+            };
+            match propose(om, WorkOff { row_key: row_key.clone().into() }).await? {
+                Some(count) => done += u64::from(count),
+                None => give_up(om, memory, WORK, &row_key),
+            }
+        }
+        Ok(queue_progress(done))
+    }
+}
+
+/// Hands freed blocks to SCM after the delete grace, then drops their rows.
+#[derive(Default)]
+pub(super) struct Deletion {
+    ages: AgeLog,
+}
+
+impl Worker for Deletion {
+    type Owner = Om;
+
+    fn spec(&self, om: &Om) -> Spec {
+        spec("deletion", "blocks", om.config().deletion_interval_ms)
+    }
+
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        check_clock(om)?;
+        let memory = &*om.leading()?;
+
+        let mut done = 0;
+        for _ in 0..STEPS_MAX {
+            let grace = past_grace(om, &mut self.ages)?;
+            let view = om.view().await.map_err(failure_of)?;
+            let due = deletion::due(view.as_ref(), grace).map_err(|error| om.fault(&error))?;
+            drop(view);
+            let Some(damaged) = due else { break };
+            om.count_damaged(memory, DELETED, &damaged);
+            let skip = damaged.into_iter().map(ByteBuf::from).collect();
+            let begin = BeginHandover {
+                freed_before_ms: grace.before_ms,
+                freed_until_index: grace.until_index,
+                count_max: HANDOVER_BLOCKS_MAX,
+                skip,
+            };
+            let Some(handover) = om.propose(begin).await.map_err(failure_of)? else { break };
+            done += hand_over_batch(om, memory, &handover).await?;
+        }
+
+        let backlog = deletion::backlog(&om.applied_view()?, BACKLOG_COUNTED_MAX);
+        let (count, _) = backlog.map_err(|error| om.fault(&error))?;
+        om.metrics().deletion_backlog.set(count as f64);
+        Ok(Progress { backlog: Some(count as u64), ..queue_progress(done) })
+    }
 }
 
 async fn hand_over_batch(
@@ -212,38 +285,55 @@ async fn hand_over_batch(
     Ok(count)
 }
 
-pub(super) async fn expire_uploads(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let cutoff =
-        older_than(om, &mut memory.ages.lock().uploads, om.config().completed_upload_keep_ms)?;
-    let mut from: Vec<u8> = Vec::new();
-    let mut done = 0;
-    loop {
-        let page = om.applied_view()?.readable_rows::<UploadDoneRow>(
-            UPLOAD_DONE,
-            &from,
-            None,
-            UPLOADS_EXPIRED_MAX,
-        );
-        let page = page.map_err(|error| om.fault(&error))?;
-        om.count_damaged(memory, UPLOAD_DONE, &page.damaged);
+/// Forgets uploads that were completed long ago.
+#[derive(Default)]
+pub(super) struct UploadExpiry {
+    ages: AgeLog,
+}
 
-        let old = page.rows.iter().filter(|(row_key, row)| {
-            cutoff.covers(row_key, row.completed_ms)
-                && !memory.is_given_up(UPLOAD_DONE.name(), row_key)
-        });
-        let completed_before_ms =
-            old.clone().map(|(_, row)| row.completed_ms + 1).max().unwrap_or(0);
-        let old: Vec<ByteBuf> = old.map(|(row_key, _)| ByteBuf::from(row_key.clone())).collect();
-        // Only younger rows follow a young one. But old ones may follow a row from the future.
-        let young = cutoff.before_ms..=clock::now_ms();
-        let is_last = page.rows.last().is_none_or(|(_, row)| young.contains(&row.completed_ms));
+impl Worker for UploadExpiry {
+    type Owner = Om;
 
-        if !old.is_empty() {
-            done += forget_uploads(om, memory, old, completed_before_ms).await?;
-        }
-        match page.next {
-            Some(next) if !is_last => from = next,
-            _ => return Ok(done),
+    fn spec(&self, om: &Om) -> Spec {
+        spec("upload-expiry", "uploads", om.config().open_key_scan_interval_ms)
+    }
+
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        check_clock(om)?;
+        let memory = &*om.leading()?;
+
+        let cutoff = older_than(om, &mut self.ages, om.config().completed_upload_keep_ms)?;
+        let mut from: Vec<u8> = Vec::new();
+        let mut done = 0;
+        loop {
+            let page = om.applied_view()?.readable_rows::<UploadDoneRow>(
+                UPLOAD_DONE,
+                &from,
+                None,
+                UPLOADS_EXPIRED_MAX,
+            );
+            let page = page.map_err(|error| om.fault(&error))?;
+            om.count_damaged(memory, UPLOAD_DONE, &page.damaged);
+
+            let old = page.rows.iter().filter(|(row_key, row)| {
+                cutoff.covers(row_key, row.completed_ms)
+                    && !memory.is_given_up(UPLOAD_DONE.name(), row_key)
+            });
+            let completed_before_ms =
+                old.clone().map(|(_, row)| row.completed_ms + 1).max().unwrap_or(0);
+            let old: Vec<ByteBuf> =
+                old.map(|(row_key, _)| ByteBuf::from(row_key.clone())).collect();
+            // Only younger rows follow a young one. But old ones may follow a row from the future.
+            let young = cutoff.before_ms..=clock::now_ms();
+            let is_last = page.rows.last().is_none_or(|(_, row)| young.contains(&row.completed_ms));
+
+            if !old.is_empty() {
+                done += forget_uploads(om, memory, old, completed_before_ms).await?;
+            }
+            match page.next {
+                Some(next) if !is_last => from = next,
+                _ => return Ok(Progress::done(done)),
+            }
         }
     }
 }

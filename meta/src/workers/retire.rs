@@ -7,11 +7,15 @@
 //!
 //! Not here: the decision (see `state::lease`).
 
+use std::sync::Arc;
+
 use consensus::StoreError;
+use platform::worker::{Progress, Spec, Worker};
 use wire::ids::ContainerId;
 use wire::scm::{self, ListRetirable};
 use wire::status::Failure;
 
+use super::spec;
 use crate::leases::LeaderMemory;
 use crate::server::Om;
 use crate::state::command::RetireContainer;
@@ -22,32 +26,50 @@ const CANDIDATES_MAX: u32 = 100;
 /// Maximum number of calls for candidates in one turn.
 const PAGES_MAX: usize = 16;
 
+/// Retires empty containers.
+///
 /// Continues where the last turn stopped, so that containers that are still in use do not hide
 /// those after them.
-pub(super) async fn retire(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    let mut done = 0;
-    let mut failed = None;
-    for _ in 0..PAGES_MAX {
-        let after = memory.retire_after();
-        let candidates = memory.call(ListRetirable { after, max: CANDIDATES_MAX }).await?;
-        for container in &candidates {
-            match retire_one(om, memory, *container).await {
-                Ok(is_retired) => done += u64::from(is_retired),
-                // SCM may refuse one container. The others can still be retired.
-                Err(failure) => failed = Some(failure),
-            }
-        }
-        match candidates.last() {
-            Some(last) if candidates.len() >= CANDIDATES_MAX as usize && *last > after => {
-                memory.set_retire_after(*last);
-            }
-            _ => {
-                memory.set_retire_after(ContainerId(0));
-                break;
-            }
-        }
+#[derive(Default)]
+pub(super) struct ContainerRetirement {
+    /// The last container that was looked at.
+    after: ContainerId,
+}
+
+impl Worker for ContainerRetirement {
+    type Owner = Om;
+
+    fn spec(&self, om: &Om) -> Spec {
+        spec("container-retirement", "containers", om.config().retire_interval_ms)
     }
-    failed.map_or(Ok(done), Err)
+
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        let memory = &*om.leading()?;
+
+        let mut done = 0;
+        let mut failed = None;
+        for _ in 0..PAGES_MAX {
+            let after = self.after;
+            let candidates = memory.call(ListRetirable { after, max: CANDIDATES_MAX }).await?;
+            for container in &candidates {
+                match retire_one(om, memory, *container).await {
+                    Ok(is_retired) => done += u64::from(is_retired),
+                    // SCM may refuse one container. The others can still be retired.
+                    Err(failure) => failed = Some(failure),
+                }
+            }
+            match candidates.last() {
+                Some(last) if candidates.len() >= CANDIDATES_MAX as usize && *last > after => {
+                    self.after = *last;
+                }
+                _ => {
+                    self.after = ContainerId(0);
+                    break;
+                }
+            }
+        }
+        failed.map_or(Ok(Progress::done(done)), Err)
+    }
 }
 
 async fn retire_one(

@@ -4,44 +4,63 @@
 //! Not here: the counting (see `state::upload_usage`).
 
 use std::ops::ControlFlow;
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 
 use consensus::{Rows, StoreError};
+use platform::worker::{Progress, Spec, Worker};
 use wire::ids::{BucketId, WriteId};
 use wire::status::Failure;
 
 use super::reclaim::propose;
-use crate::leases::LeaderMemory;
+use super::spec;
 use crate::server::Om;
 use crate::state::command::CountUploads;
 use crate::state::schema::{UPLOAD_ORDER, USAGE};
 use crate::state::upload_usage::{UPLOADS_COUNTED_MAX, upload_usage_key};
 use crate::state::{RowsExt, after};
 
-pub(super) async fn count(om: &Om, memory: &LeaderMemory) -> Result<u64, Failure> {
-    if memory.are_uploads_counted.load(Ordering::Relaxed) {
-        return Ok(0);
+/// Counts these uploads in its first successful turn.
+#[derive(Default)]
+pub(super) struct UploadCount {
+    is_done: bool,
+}
+
+impl Worker for UploadCount {
+    type Owner = Om;
+
+    fn spec(&self, om: &Om) -> Spec {
+        let essential = Some("quotas depend on it");
+        Spec { essential, ..spec("upload-count", "uploads", om.config().open_key_scan_interval_ms) }
     }
 
-    let (mut next, mut done) = (Some(Vec::new()), 0);
-    while next.is_some() {
-        let uploads =
-            uncounted(&om.applied_view()?, &mut next).map_err(|error| om.fault(&error))?;
-        if uploads.is_empty() {
-            tokio::task::yield_now().await;
-        } else if let Some(count) = propose(om, CountUploads { uploads: uploads.clone() }).await? {
-            done += u64::from(count);
-        } else {
-            // One of them needs a damaged row. Count the others.
-            for upload in uploads {
-                done +=
-                    propose(om, CountUploads { uploads: vec![upload] }).await?.map_or(0, u64::from);
+    async fn turn(&mut self, om: &Arc<Om>) -> Result<Progress, Failure> {
+        if self.is_done {
+            return Ok(Progress::done(0));
+        }
+
+        let (mut next, mut done) = (Some(Vec::new()), 0);
+        while next.is_some() {
+            let uploads =
+                uncounted(&om.applied_view()?, &mut next).map_err(|error| om.fault(&error))?;
+            if uploads.is_empty() {
+                tokio::task::yield_now().await;
+            } else if let Some(count) =
+                propose(om, CountUploads { uploads: uploads.clone() }).await?
+            {
+                done += u64::from(count);
+            } else {
+                // One of them needs a damaged row. Count the others.
+                for upload in uploads {
+                    done += propose(om, CountUploads { uploads: vec![upload] })
+                        .await?
+                        .map_or(0, u64::from);
+                }
             }
         }
-    }
 
-    memory.are_uploads_counted.store(true, Ordering::Relaxed);
-    Ok(done)
+        self.is_done = true;
+        Ok(Progress::done(done))
+    }
 }
 
 /// Returns the uploads without counters in the page at `next`, and sets `next` to the following

@@ -1,7 +1,9 @@
 //! The settings of a datanode, with the reason for each default.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use platform::worker::Workers;
 use wire::ids::ClusterId;
 
 /// The settings that a datanode is opened with.
@@ -44,6 +46,8 @@ pub struct DatanodeConfig {
     /// Milliseconds between two checkpoints of the index. This limits what must be read again after
     /// a crash.
     pub index_checkpoint_ms: u64,
+    /// The registry of the node, in which the workers run.
+    pub workers: Arc<Workers>,
 }
 
 impl DatanodeConfig {
@@ -64,6 +68,7 @@ impl DatanodeConfig {
             closing_patience_ms: 30 * 60 * 1000,
             index_flush_ms: 200,
             index_checkpoint_ms: 5000,
+            workers: Arc::default(),
         }
     }
 }

@@ -24,7 +24,6 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -41,7 +40,6 @@ use crate::identity::{IDENTITY_NAME, Identity};
 use crate::index::{Index, IndexBatch};
 use platform::actor::{self, Ended};
 use platform::disk::{DiskIo, OpenMode, Room, is_of_process};
-use platform::task;
 
 /// Name of the index file.
 pub(crate) const INDEX_NAME: &str = "index.redb";
@@ -184,8 +182,13 @@ impl Disk {
                 prepare.prepare_files(inputs)
             })?,
         ];
-        task::spawn(look_at_index(Arc::downgrade(self)));
         Ok(ended)
+    }
+
+    /// Wakes the index loop if it has something to do, and returns whether it did.
+    pub(crate) fn wake_index(&self) -> bool {
+        let is_in_service = !self.is_stopping() && !self.is_failed();
+        is_in_service && self.has_index_work() && self.keeper.try_send(()).is_ok()
     }
 
     pub(crate) fn growth_step(&self) -> u64 {
@@ -499,21 +502,6 @@ impl Disk {
             ..IndexBatch::default()
         };
         self.flush_index_with(batch, true, None)
-    }
-}
-
-/// Wakes the index loop when there is something to do, so that the thread of an idle disk sleeps.
-async fn look_at_index(disk: std::sync::Weak<Disk>) {
-    loop {
-        let Some(flush_ms) = disk.upgrade().map(|disk| disk.config.index_flush_ms) else { return };
-        tokio::time::sleep(Duration::from_millis(flush_ms.max(1))).await;
-        let Some(disk) = disk.upgrade() else { return };
-        if disk.is_stopping() || disk.is_failed() {
-            return;
-        }
-        if disk.has_index_work() {
-            let _ = disk.keeper.try_send(());
-        }
     }
 }
 

@@ -16,7 +16,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use client::service::{Datanodes, ScmService, call_scm};
-use tokio::sync::mpsc;
+use platform::worker::{Progress, Spec, Worker};
+use tokio::sync::{Notify, mpsc};
 use wire::block::{DatanodeAddress, Replication};
 use wire::ids::{ContainerId, Generation};
 use wire::scm::{
@@ -27,6 +28,7 @@ use wire::status::Failure;
 use crate::container::{Container, FIRST_GENERATION};
 use crate::copy::{self, Order, Taken};
 use crate::deletion;
+use crate::disk::Changes;
 use crate::error::BlockError;
 use crate::node::Node;
 use crate::verify;
@@ -37,12 +39,6 @@ const INTERVAL_FIRST_MS: u64 = 200;
 const INTERVAL_MS_RANGE: std::ops::RangeInclusive<u64> = 10..=60_000;
 /// Milliseconds between two full reports: an hour.
 const FULL_REPORT_MS: u64 = 60 * 60 * 1000;
-/// Milliseconds between two probes of a disk. They notice a disk that has vanished even if it is
-/// not in use.
-const PROBE_MS: u64 = 10_000;
-/// Milliseconds between two rounds of housekeeping, which seals closing containers and punches
-/// deleted blocks.
-const HOUSEKEEPING_MS: u64 = 1000;
 
 /// Maximum number of waiting commands. SCM repeats those that find no place.
 const COMMANDS_MAX: usize = 1024;
@@ -53,42 +49,69 @@ pub(crate) fn commands() -> (mpsc::Sender<DatanodeCommand>, mpsc::Receiver<Datan
     mpsc::channel(COMMANDS_MAX)
 }
 
-/// Registers, then sends heartbeats until the node stops.
-pub(crate) async fn report_loop(
-    node: Arc<Node>,
+/// Registers, then sends heartbeats.
+pub(crate) struct Heartbeats {
     scm: Arc<dyn ScmService>,
     commands: mpsc::Sender<DatanodeCommand>,
-) {
-    let mut interval_ms = INTERVAL_FIRST_MS;
-    let mut is_registered = false;
-    let mut is_warned = false;
-    let mut memory = Memory::default();
-    while !node.is_stopping() {
-        let outcome = if is_registered {
-            beat(&node, &*scm, &commands, &mut memory).await
+    changes: Arc<Changes>,
+    interval_ms: u64,
+    is_registered: bool,
+    is_failing: bool,
+    memory: Memory,
+}
+
+impl Heartbeats {
+    pub(crate) fn new(
+        node: &Node,
+        scm: Arc<dyn ScmService>,
+        commands: mpsc::Sender<DatanodeCommand>,
+    ) -> Self {
+        Self {
+            scm,
+            commands,
+            changes: node.changes.clone(),
+            interval_ms: INTERVAL_FIRST_MS,
+            is_registered: false,
+            is_failing: false,
+            memory: Memory::default(),
+        }
+    }
+}
+
+impl Worker for Heartbeats {
+    type Owner = Node;
+
+    fn spec(&self, _: &Node) -> Spec {
+        Spec {
+            essential: Some("SCM takes a silent datanode for dead"),
+            aborts_on_panic: true,
+            is_quiet: true,
+            ..Spec::new("heartbeat", "reports", Duration::from_millis(self.interval_ms))
+        }
+    }
+
+    async fn turn(&mut self, node: &Arc<Node>) -> Result<Progress, Failure> {
+        let result = if self.is_registered {
+            beat(node, &*self.scm, &self.commands, &mut self.memory).await
         } else {
-            register(&node, &*scm, &commands, &mut interval_ms, &mut memory).await
+            register(node, &*self.scm, &self.commands, &mut self.interval_ms, &mut self.memory)
+                .await
         };
-        match outcome {
-            Ok(stays) => {
-                is_registered = stays;
-                is_warned = false;
-                if !stays {
-                    continue;
-                }
-            }
-            Err(error) => {
-                if !std::mem::replace(&mut is_warned, true) {
-                    tracing::warn!(%error, "cannot report to SCM: trying again");
-                }
-            }
+
+        if let Err(error) = &result
+            && !self.is_failing
+        {
+            tracing::warn!(%error, "cannot report to SCM: trying again");
         }
-        tokio::select! {
-            biased;
-            () = node.stop.notified() => {}
-            () = node.changes.urgent.notified() => {}
-            () = tokio::time::sleep(Duration::from_millis(interval_ms)) => {}
-        }
+        self.is_failing = result.is_err();
+
+        // If SCM no longer knows this datanode, it registers again at once.
+        self.is_registered = result?;
+        Ok(Progress { has_more: !self.is_registered, ..Progress::done(1) })
+    }
+
+    fn wake_signal(&self) -> Option<&Notify> {
+        Some(&self.changes.urgent)
     }
 }
 
@@ -413,60 +436,5 @@ fn take_order(node: &Node, order: &Order) -> bool {
         // must not be made.
         _ if node.lost.lock().get(&id).is_some_and(|lost| lost.generation >= generation) => false,
         _ => node.copies.take(order, wire::clock::steady_ns()) == Taken::Begin,
-    }
-}
-
-/// Periodically seals closing containers, punches deleted blocks that have no readers left, and
-/// probes disks.
-pub(crate) async fn housekeeping_loop(node: Arc<Node>) {
-    let mut probed_at_ns = wire::clock::steady_ns();
-    while !node.is_stopping() {
-        let house = node.clone();
-        let now_ns = wire::clock::steady_ns();
-        let is_probe_due = now_ns.saturating_sub(probed_at_ns) >= PROBE_MS * 1_000_000;
-        if is_probe_due {
-            probed_at_ns = now_ns;
-        }
-        let kept = platform::task::spawn_blocking(move || keep_house(&house, is_probe_due)).await;
-        if kept.is_err() {
-            tracing::error!("the housekeeping of the datanode panicked");
-        }
-        tokio::select! {
-            biased;
-            () = node.stop.notified() => {}
-            () = tokio::time::sleep(Duration::from_millis(HOUSEKEEPING_MS)) => {}
-        }
-    }
-}
-
-/// Runs one round of housekeeping.
-fn keep_house(node: &Node, is_probe_due: bool) {
-    for disk in &node.disks {
-        if is_probe_due {
-            disk.probe();
-        }
-        disk.restore_ballast();
-    }
-    let containers: Vec<Arc<Container>> = node.containers.read().values().cloned().collect();
-    for container in containers {
-        let (is_closing, has_punches) = {
-            let state = container.state.lock();
-            (state.is_closing && !state.is_sealed && !state.is_dropped, !state.to_punch.is_empty())
-        };
-        if container.disk.is_failed() {
-            continue;
-        }
-        if is_closing {
-            log(container.id(), deletion::close(&container));
-        }
-        if has_punches {
-            log(container.id(), deletion::punch_deleted(&container));
-        }
-    }
-}
-
-fn log(container: ContainerId, done: Result<(), BlockError>) {
-    if let Err(error) = done {
-        tracing::warn!(%container, %error, "housekeeping of a container not done: trying again");
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Code map, from the caller inwards:
 //! * `node`, `service`: the datanode as a whole, and its checks of tokens; see [`Datanode`].
-//! * `heartbeat`: reports to SCM, SCM's commands, housekeeping.
+//! * `heartbeat`: reports to SCM, SCM's commands. `housekeeping`: the other workers.
 //! * `write`, `read`: writing and reading a block; `deletion`: deleting blocks, sealing containers,
 //!   dropping replicas.
 //! * `container`: space, ids and readers of one replica; `group_commit`: the shared sync; `index`:
@@ -30,6 +30,7 @@ mod fetch;
 mod file_cache;
 mod group_commit;
 mod heartbeat;
+mod housekeeping;
 pub mod identity;
 mod index;
 pub mod layout;

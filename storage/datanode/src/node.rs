@@ -21,14 +21,15 @@ use crate::disk::{Changes, Disk};
 use crate::error::{BlockError, OpenError};
 use crate::extent::{ContainerHeader, Salt};
 use crate::fetch::FETCHES_MAX;
-use crate::heartbeat;
+use crate::heartbeat::{self, Heartbeats};
+use crate::housekeeping::{Housekeeping, IndexFlush};
 use crate::layout::LAYOUT_CURRENT;
 use crate::metrics;
 use crate::open::{LeftOut, create_container, open_disks};
 use crate::verify::ReadBacks;
 use platform::actor::Ended;
 use platform::disk::{Directory, DiskIo};
-use platform::task;
+use platform::{task, worker};
 
 /// Maximum number of dropped replicas remembered. With so many newer ones, the tokens of the oldest
 /// expired long ago.
@@ -75,7 +76,6 @@ pub(crate) struct Node {
     /// The highest term of an SCM leader that has sent a command.
     pub(crate) term: AtomicU64,
     pub(crate) is_stopping: AtomicBool,
-    pub(crate) stop: tokio::sync::Notify,
     loops: Mutex<Vec<Ended>>,
     pub(crate) tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
@@ -144,7 +144,6 @@ impl Datanode {
                 changes,
                 term: AtomicU64::new(0),
                 is_stopping: AtomicBool::new(false),
-                stop: tokio::sync::Notify::new(),
                 loops: Mutex::new(loops),
                 tasks: Mutex::default(),
             }),
@@ -165,12 +164,13 @@ impl Datanode {
     /// copied from `datanodes`. Call it once, inside a runtime.
     pub fn start(&self, scm: Arc<dyn ScmService>, datanodes: Arc<Datanodes>) {
         let (commands, queue) = heartbeat::commands();
-        let report =
-            task::spawn_vital(heartbeat::report_loop(self.node.clone(), scm.clone(), commands));
-        let obey =
-            task::spawn_vital(heartbeat::command_loop(self.node.clone(), scm, datanodes, queue));
-        let keep = task::spawn_vital(heartbeat::housekeeping_loop(self.node.clone()));
-        self.node.tasks.lock().extend([report, obey, keep]);
+        let (node, workers) = (&self.node, &self.node.config.workers);
+        node.tasks.lock().extend([
+            workers.start(node, Heartbeats::new(node, scm.clone(), commands)),
+            task::spawn_vital(heartbeat::command_loop(node.clone(), scm, datanodes, queue)),
+            workers.start(node, Housekeeping::new()),
+            workers.start(node, IndexFlush),
+        ]);
     }
 
     /// Waits until SCM has registered the datanode. Before that it has no token keys and refuses
@@ -188,14 +188,8 @@ impl Datanode {
         if node.is_stopping.swap(true, Ordering::SeqCst) {
             return;
         }
-        node.stop.notify_waiters();
-        node.changes.urgent.notify_waiters();
         let tasks = std::mem::take(&mut *node.tasks.lock());
-        for task in tasks {
-            task.abort();
-            // Whether it ended or was aborted, it does nothing more.
-            let _ = task.await;
-        }
+        worker::stop(tasks).await;
         for disk in &node.disks {
             disk.stop();
         }

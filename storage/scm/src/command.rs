@@ -8,6 +8,7 @@ use wire::block::{DatanodeAddress, Replication};
 use wire::clock::UnixMs;
 use wire::ids::{ContainerId, DatanodeId, Generation, LeaseId, LocalId};
 use wire::message_pack;
+use wire::worker::PauseWorker;
 
 use crate::schema::{DiskRow, OperationalState};
 
@@ -59,6 +60,8 @@ pub(crate) enum Command {
     ReinstateReplica(ReinstateReplica),
     /// Follows a clock that was set back to this time.
     SetClockBack(UnixMs),
+    /// Pauses or resumes a background worker in all processes.
+    PauseWorker(PauseWorker),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use platform::disk::DiskIo;
+use platform::worker::Workers;
 use wire::ids::ClusterId;
 use wire::limits::{BLOCK_BYTES_MAX, BLOCK_TOKEN_LIFE_MS, CLOCK_SKEW_MS};
 
@@ -16,6 +17,8 @@ pub struct ScmConfig {
     pub disk: Option<Arc<dyn DiskIo>>,
     /// This replica's place in SCM's group.
     pub place: consensus::Place,
+    /// The registry of the node, in which the workers run.
+    pub workers: Arc<Workers>,
     /// The id of the cluster. Datanodes of other clusters are refused.
     pub cluster: ClusterId,
     /// Containers are closed when they are nearly this long. Datanodes have the same setting. 5 GiB
@@ -72,6 +75,7 @@ impl ScmConfig {
             dir,
             disk: None,
             place: consensus::Place::default(),
+            workers: Arc::default(),
             cluster,
             container_bytes_max: 5 << 30,
             open_containers: 1,

@@ -1,8 +1,8 @@
 //! What the leader of one term knows and does: the fleet, decisions on reports, the regular pass
 //! over all containers.
 //!
-//! Every term begins with a fresh `Leader` and its worker. When the term ends, the worker is
-//! dropped at whatever step it is. That is harmless, because every step is a logged command that
+//! Every term begins with a fresh `Leader` and its workers. When the term ends, they are
+//! aborted at whatever step they are. That is harmless, because every step is a logged command that
 //! `apply` checks. In a new term all timers start anew, nodes are unknown until they have
 //! registered, and earlier reports do not count.
 //!
@@ -20,11 +20,13 @@ use std::time::Duration;
 
 use consensus::{Priority, ReadView, Rows, StoreError, Terms};
 use parking_lot::Mutex;
+use platform::worker::{self, Progress, Spec, Worker};
+use tokio::sync::Notify;
 use wire::block::TokenKey;
 use wire::ids::{ContainerId, DatanodeId};
 use wire::limits::CLOCK_SKEW_MS;
 use wire::scm::DatanodeCommand;
-use wire::status::{Failure, Status};
+use wire::status::Failure;
 
 use crate::checks::Checks;
 use crate::command::{self, Command};
@@ -41,6 +43,7 @@ use crate::schema::{
 };
 use crate::server::Scm;
 use crate::state::{Reply, live_keys};
+use crate::worker_reports::WorkerReports;
 
 /// What the leader of one term remembers.
 pub(crate) struct Leader {
@@ -59,6 +62,9 @@ pub(crate) struct Leader {
     pass: Mutex<Pass>,
     /// Blocks that datanodes are asked to check.
     pub(crate) checks: Mutex<Checks>,
+    /// Wakes [`Repair`].
+    pass_ended: Notify,
+    pub(crate) worker_reports: Mutex<WorkerReports>,
 }
 
 /// The regular pass over all containers.
@@ -69,6 +75,9 @@ struct Pass {
     findings: Findings,
     /// The findings of the last complete pass.
     last: Option<Arc<Findings>>,
+    /// Whether copies may be begun for these findings. That is allowed once, and only before the
+    /// next pass begins, because that pass must count them.
+    is_repair_due: bool,
 }
 
 impl Leader {
@@ -82,6 +91,8 @@ impl Leader {
             rotating: tokio::sync::Mutex::default(),
             pass: Mutex::default(),
             checks: Mutex::default(),
+            pass_ended: Notify::new(),
+            worker_reports: Mutex::new(WorkerReports::new(now_ns)),
         }
     }
 
@@ -97,18 +108,21 @@ impl Leader {
     }
 }
 
-/// Runs the worker whenever this replica leads, until SCM is stopped or dropped.
+/// Runs the workers whenever this replica leads, until SCM is stopped or dropped.
 pub(crate) async fn follow(scm: Weak<Scm>, mut terms: Terms) {
     while let Some(term) = terms.begun().await {
         let Some(leading) = scm.upgrade() else { return };
         let leader = leading.leader_of(term);
+        let workers = &leading.config().workers;
+        let running = vec![
+            workers.start(&leading, ContainerMonitor(leader.clone())),
+            workers.start(&leading, Repair(leader)),
+        ];
         drop(leading);
         tracing::info!(term, "scm leads");
-        let goes_on = tokio::select! {
-            biased;
-            goes_on = terms.ended(term) => goes_on,
-            () = work(&scm, &leader) => false,
-        };
+
+        let goes_on = terms.ended(term).await;
+        worker::stop(running).await;
         if !goes_on {
             return;
         }
@@ -116,23 +130,59 @@ pub(crate) async fn follow(scm: Weak<Scm>, mut terms: Terms) {
     }
 }
 
-/// Runs the regular work at once and then once per heartbeat interval, until SCM is dropped.
-async fn work(scm: &Weak<Scm>, leader: &Leader) {
-    loop {
-        let Some(strong) = scm.upgrade() else { return };
-        let interval_ms = strong.config().heartbeat_interval_ms;
-        match strong.tick(leader).await {
-            Ok(()) => {}
-            // Another replica leads now. This worker is about to be dropped.
-            Err(failure) if matches!(failure.status, Status::NotLeader | Status::Unknown) => {
-                tracing::debug!(%failure, "the container manager's regular work was cut off");
-            }
-            Err(failure) => {
-                tracing::warn!(%failure, "the container manager's regular work failed; it is tried again");
-            }
+/// Describes a worker of SCM. It takes a turn in each heartbeat interval.
+fn spec(scm: &Scm, name: &'static str, unit: &'static str) -> Spec {
+    let interval = Duration::from_millis(scm.config().heartbeat_interval_ms);
+    Spec { aborts_on_panic: true, ..Spec::new(name, unit, interval) }
+}
+
+/// Rotates token keys, acts on the datanodes' reports, and passes over all containers.
+struct ContainerMonitor(Arc<Leader>);
+
+impl Worker for ContainerMonitor {
+    type Owner = Scm;
+
+    fn spec(&self, scm: &Scm) -> Spec {
+        let essential = Some("writes need fresh token keys and containers on live datanodes");
+        Spec { essential, ..spec(scm, "container-monitor", "rounds") }
+    }
+
+    async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
+        scm.tick(&self.0).await.map(|()| Progress::done(1))
+    }
+}
+
+/// Begins copies of the containers that the last pass found short of replicas.
+struct Repair(Arc<Leader>);
+
+impl Worker for Repair {
+    type Owner = Scm;
+
+    fn spec(&self, scm: &Scm) -> Spec {
+        spec(scm, "repair", "copies")
+    }
+
+    async fn turn(&mut self, scm: &Arc<Scm>) -> Result<Progress, Failure> {
+        let leader = &*self.0;
+        let _no_pass_meanwhile = leader.wishing.lock().await;
+        let Some(findings) = leader.findings() else { return Ok(Progress::done(0)) };
+
+        let mut begun = 0;
+        if std::mem::take(&mut leader.pass.lock().is_repair_due) {
+            let seed = wire::random::u64();
+            let copies = scm.decide(leader, &scm.view()?, |scene| {
+                scene.begin_copies(&findings.shortages, seed)
+            })?;
+            begun = copies.len() as u64;
+            scm.propose_all(copies).await?;
         }
-        drop(strong);
-        tokio::time::sleep(Duration::from_millis(interval_ms)).await;
+
+        let backlog = Some(findings.shortages.len() as u64 - begun);
+        Ok(Progress { backlog, ..Progress::done(begun) })
+    }
+
+    fn wake_signal(&self) -> Option<&Notify> {
+        Some(&self.0.pass_ended)
     }
 }
 
@@ -186,6 +236,7 @@ impl Scm {
             let (rows, is_whole) = next_rows(&view, after, self.config().look_step)?;
             let mut to_attend = Vec::new();
             let mut pass = leader.pass.lock();
+            pass.is_repair_due = false;
             for (id, row) in &rows {
                 pass.findings.add(scene, *id, row);
                 if !scene.tend(*id, row).is_empty() {
@@ -223,9 +274,11 @@ impl Scm {
         let plan = self
             .decide(leader, &view, |scene| scene.plan_read_backs(&findings.to_read_back, seed))?;
         leader.fleet.lock().read_backs.update(plan, self.clock().steady_ns());
+        leader.pass.lock().is_repair_due = true;
+        leader.pass_ended.notify_one();
 
         let commands = self.decide(leader, &view, |scene| {
-            let mut commands = scene.begin_copies(&findings.shortages, seed)?;
+            let mut commands = Vec::new();
             for (id, row) in &scene.nodes {
                 let needing = findings.by_node.get(id).map_or(0, |counts| counts.1);
                 if let Some((operational, maintenance_until_ms)) =

@@ -16,6 +16,7 @@
 //! * `read_back`: the proof that a replica can be given up. `checks`: which blocks cannot be read.
 //! * `fleet`: liveness and reports. `leader`: the memory and regular work of one term. `server`:
 //!   calls in and out. `operator`: operators' calls. `status`: what operators see.
+//! * `worker_reports`: what all processes have said about their workers.
 //!
 //! Not here: which blocks are in use (only OM knows), the data of blocks (`datanode`).
 
@@ -39,6 +40,7 @@ mod state;
 mod status;
 #[cfg(test)]
 mod tests;
+mod worker_reports;
 
 pub use config::ScmConfig;
 pub use error::ScmError;

@@ -56,6 +56,8 @@ pub(crate) mod meta {
     pub(crate) const CLOCK: &[u8] = b"clock";
     /// How far OM's last deletion batch has been logged.
     pub(crate) const DELETION_BATCH: &[u8] = b"deletion_batch";
+    /// The names of the paused workers. The row is absent if there are none.
+    pub(crate) const PAUSED_WORKERS: &[u8] = b"paused_workers";
 }
 
 /// Upper limit of a container's local ids. 2^32 blocks of one chunk are far beyond any container

@@ -38,6 +38,7 @@ use wire::scm::{
     RetireContainer, ScmReply, ScmRequest, SyncLeases,
 };
 use wire::status::{Failure, Status};
+use wire::worker::{PauseWorker, ReportWorkers};
 
 use crate::command::{self, Command};
 use crate::config::ScmConfig;
@@ -47,7 +48,7 @@ use crate::leader::{self, Leader};
 use crate::metrics;
 use crate::prepare::{cut_deletions, cut_returns};
 use crate::schema::{DATANODE, DatanodeRow, DiskRow, META, load, meta};
-use crate::state::{Reply, ScmState, locate};
+use crate::state::{Reply, ScmState, locate, paused_workers};
 use crate::status::{self, ScmStatus};
 
 /// Maximum number of attempts to grant a lease. One fails if its container is closed before it is
@@ -86,7 +87,7 @@ pub fn restore(config: &ScmConfig, file: &mut dyn Read) -> Result<BackupInfo, Re
 }
 
 impl Scm {
-    /// Opens or creates a replica of SCM. Its worker runs while it leads; see [`Self::wait_ready`].
+    /// Opens or creates a replica of SCM. Its workers run while it leads; see [`Self::wait_ready`].
     ///
     /// # Errors
     /// Says what the operator can do.
@@ -142,8 +143,8 @@ impl Scm {
         }
     }
 
-    /// Stops the worker and closes the group after a durable checkpoint. Calls under way end with a
-    /// failure.
+    /// Stops the workers and closes the group after a durable checkpoint. Calls under way end with
+    /// a failure.
     pub async fn shutdown(&self) {
         self.follower.stop().await;
         self.group.shutdown().await;
@@ -469,6 +470,37 @@ impl Scm {
         })
     }
 
+    /// Returns the names of the paused workers. The view is linearizable, so that a deposed leader
+    /// resumes none.
+    async fn paused_workers(&self) -> Result<BTreeSet<String>, Failure> {
+        paused_workers(&*self.read().await?).map_err(|error| store_failure(&error))
+    }
+
+    async fn report_workers(
+        &self,
+        leader: &Leader,
+        report: ReportWorkers,
+    ) -> Result<BTreeSet<String>, Failure> {
+        let paused = self.paused_workers().await?;
+        leader.worker_reports.lock().insert(report, &paused, self.clock.steady_ns());
+        Ok(paused)
+    }
+
+    async fn pause_worker(&self, leader: &Leader, request: PauseWorker) -> Result<(), Failure> {
+        // A paused worker can be resumed even if no process runs it now.
+        let was_paused = self.paused_workers().await?.contains(&request.name);
+        if !was_paused {
+            leader.worker_reports.lock().check(&request, self.clock.steady_ns())?;
+        }
+
+        if was_paused != request.is_paused {
+            self.propose(Command::PauseWorker(request.clone()), Priority::Freeing).await?;
+            let PauseWorker { name: worker, is_paused } = request;
+            tracing::info!(worker, is_paused, "an operator paused or resumed a worker");
+        }
+        Ok(())
+    }
+
     /// Returns a view of this replica's newest rows.
     pub(crate) fn view(&self) -> Result<ReadView, Failure> {
         self.group.view().map_err(|error| store_failure(&error))
@@ -560,6 +592,14 @@ impl ScmService for Scm {
                 leader.fleet.lock().read_backs.take_answer(answer, self.clock.steady_ns());
                 Ok(A::BlocksReadBack(()))
             }
+            Q::ReportWorkers(report) => {
+                self.report_workers(leader, report).await.map(A::ReportWorkers)
+            }
+            Q::ListWorkers(_) => {
+                Ok(A::ListWorkers(leader.worker_reports.lock().list(self.clock.steady_ns())))
+            }
+            Q::ListPausedWorkers(_) => self.paused_workers().await.map(A::ListPausedWorkers),
+            Q::PauseWorker(request) => self.pause_worker(leader, request).await.map(A::PauseWorker),
             Q::MembershipChange(change) => {
                 self.group.change_membership(change).await?;
                 Ok(A::MembershipChange(()))

@@ -8,6 +8,7 @@ import { count } from "./format";
 import { Confirm, Name, Problem, Size, Time } from "./parts";
 import { Problems } from "./problems";
 import { liveness, useStatus } from "./status";
+import { Workers } from "./workers";
 
 /** What each state means for people. */
 const STATES: Record<string, string> = {
@@ -210,6 +211,7 @@ export function Cluster() {
           {[status.om_group, status.scm_group].flatMap((group) => (group ? members(group) : []))}
         </tbody>
       </table>
+      <Workers onChange={refresh} />
       {doomed && (
         <Confirm
           title={`Remove datanode ${doomed.node || doomed.datanode.id}`}

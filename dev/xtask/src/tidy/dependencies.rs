@@ -14,7 +14,7 @@ use super::Findings;
 /// talk through `client`.
 const ARROWS: &[(&str, &[&str])] = &[
     ("wire", &[]),
-    ("platform", &[]),
+    ("platform", &["wire"]),
     ("http-client", &[]),
     ("consensus", &["wire", "platform"]),
     ("client", &["wire", "platform", "http-client"]),

@@ -21,16 +21,17 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
 use http_client::ClientTls;
 use parking_lot::{Mutex, RwLock};
 use platform::task;
+use platform::worker::{Progress, Spec, Worker, Workers};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -39,6 +40,7 @@ use tokio_rustls::rustls::{
     self, CipherSuite, ClientConfig, ProtocolVersion, RootCertStore, ServerConfig, crypto,
 };
 use tokio_rustls::{TlsAcceptor, TlsStream};
+use wire::status::{Failure, Status};
 
 /// How long a handshake may take. It needs two round trips and some arithmetic, so a slower client
 /// is probably hostile.
@@ -99,6 +101,8 @@ pub struct Tls {
     files: TlsFiles,
     current: RwLock<Configs>,
     stamps: Mutex<Stamps>,
+    /// Why the present files are not in use.
+    reload_failure: Mutex<Option<Failure>>,
 }
 
 #[derive(Clone)]
@@ -117,7 +121,7 @@ impl Tls {
         // Taken before the files are read, so that the next check notices a change in between.
         let stamps = Mutex::new(stamps(&files));
         let current = RwLock::new(load(&files)?);
-        Ok(Arc::new(Self { files, current, stamps }))
+        Ok(Arc::new(Self { files, current, stamps, reload_failure: Mutex::default() }))
     }
 
     /// Checks the files, and reads them again if they have changed. Returns whether new ones are in
@@ -129,7 +133,11 @@ impl Tls {
         if std::mem::replace(&mut *known, found.clone()) == found {
             return Ok(false);
         }
-        *self.current.write() = load(&self.files)?;
+
+        let loaded = load(&self.files);
+        *self.reload_failure.lock() =
+            loaded.as_ref().err().map(|error| Failure::new(Status::Invalid, error.to_string()));
+        *self.current.write() = loaded?;
         Ok(true)
     }
 
@@ -140,9 +148,9 @@ impl Tls {
         reload_and_log(self).await;
     }
 
-    /// Checks the files every few seconds until this `Tls` is dropped.
-    pub fn watch(self: &Arc<Self>) {
-        task::spawn(watch(Arc::downgrade(self)));
+    /// Starts a worker with this name, which checks the files until this `Tls` is dropped.
+    pub fn watch(self: &Arc<Self>, workers: &Workers, name: &'static str) {
+        workers.start(self, Reload { name });
     }
 
     /// Makes the TLS handshake with a client.
@@ -167,11 +175,26 @@ impl std::fmt::Debug for Tls {
     }
 }
 
-async fn watch(tls: Weak<Tls>) {
-    loop {
-        sleep(RELOAD_INTERVAL).await;
-        let Some(tls) = tls.upgrade() else { return };
-        reload_and_log(tls).await;
+/// Reads certificates again when their files change.
+struct Reload {
+    name: &'static str,
+}
+
+impl Worker for Reload {
+    type Owner = Tls;
+
+    fn spec(&self, _: &Tls) -> Spec {
+        Spec {
+            essential: Some("connections fail once a certificate has expired"),
+            rests_first: true,
+            is_quiet: true,
+            ..Spec::new(self.name, "checks", RELOAD_INTERVAL)
+        }
+    }
+
+    async fn turn(&mut self, tls: &Arc<Tls>) -> Result<Progress, Failure> {
+        reload_and_log(tls.clone()).await;
+        tls.reload_failure.lock().clone().map_or(Ok(Progress::done(1)), Err)
     }
 }
 

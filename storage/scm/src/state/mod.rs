@@ -16,9 +16,12 @@ mod replica;
 mod tests;
 mod token_key;
 
+use std::collections::BTreeSet;
+
 use consensus::{Entry, Rows, StateMachine, StoreError, Table, WriteBatch};
 use wire::clock::UnixMs;
 use wire::scm::{Degraded, Lease};
+use wire::worker::PauseWorker;
 
 pub(crate) use self::container::{FIRST_GENERATION, address, locate, replicas_min};
 pub(crate) use self::token_key::live_keys;
@@ -84,6 +87,7 @@ pub(crate) fn apply(batch: &mut WriteBatch<'_>, command: Command) -> Result<Repl
         Command::ForgetDatanode(command) => datanode::forget(batch, &command),
         Command::MakeUpForLoss(command) => container::make_up_for_loss(batch, command),
         Command::SetClockBack(now_ms) => set_clock_back(batch, now_ms),
+        Command::PauseWorker(command) => pause_worker(batch, command),
     }
 }
 
@@ -114,4 +118,25 @@ fn advance_clock(batch: &mut WriteBatch<'_>, now_ms: UnixMs) -> Result<UnixMs, S
         save(batch, META, meta::CLOCK, &now_ms)?;
     }
     Ok(now_ms.max(last_ms))
+}
+
+/// Returns the names of the paused workers.
+pub(crate) fn paused_workers(rows: &impl Rows) -> Result<BTreeSet<String>, StoreError> {
+    Ok(load(rows, META, meta::PAUSED_WORKERS)?.unwrap_or_default())
+}
+
+fn pause_worker(batch: &mut WriteBatch<'_>, command: PauseWorker) -> Result<Reply, StoreError> {
+    let mut paused = paused_workers(batch)?;
+    if command.is_paused {
+        paused.insert(command.name);
+    } else {
+        paused.remove(&command.name);
+    }
+
+    if paused.is_empty() {
+        batch.delete(META, meta::PAUSED_WORKERS)?;
+    } else {
+        save(batch, META, meta::PAUSED_WORKERS, &paused)?;
+    }
+    Ok(Reply::Done)
 }

@@ -100,6 +100,12 @@ fn commands_of_the_third_version_decode() {
 }
 
 #[test]
+fn the_pause_of_a_worker_keeps_its_bytes() {
+    let pause = wire::worker::PauseWorker { name: "repair".to_owned(), is_paused: true };
+    assert_eq!(encode(&Command::PauseWorker(pause)), b"\x81\xabPauseWorker\x92\xa6repair\xc3");
+}
+
+#[test]
 fn commands_of_the_second_version_decode() {
     let mut named = register(1);
     if let Command::RegisterDatanode(command) = &mut named {

@@ -1,0 +1,75 @@
+//! Routes for background workers. They compare what nodes report with what operators have paused.
+//!
+//! SCM has all reports and all pauses, except that OM stores the pause of lifecycle rules.
+
+use std::time::Duration;
+
+use admin_api::{GetWorkers, SetWorkerPaused, WorkerInfo, WorkerList, WorkerState};
+use tokio::time::timeout;
+use wire::operator::{GetLifecycle, PauseLifecycle};
+use wire::worker::{
+    LIFECYCLE_WORKER, ListPausedWorkers, ListWorkers, PauseWorker, REPORT_STALE_MS, WorkerActivity,
+};
+
+use crate::api::Operators;
+use crate::error::ApiResult;
+use crate::routes::Route;
+
+/// How long the list waits for OM. It must show the other workers while OM is down.
+const OM_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) fn routes() -> Vec<Route> {
+    vec![Route::new(list), Route::new(set_paused)]
+}
+
+async fn list(operators: &Operators, _: GetWorkers) -> ApiResult<WorkerList> {
+    let lifecycle = timeout(OM_TIMEOUT, operators.om(GetLifecycle {})).await;
+    let is_lifecycle_paused = lifecycle.ok().and_then(Result::ok).map(|status| status.is_paused);
+    let mut paused = operators.scm(ListPausedWorkers {}).await?;
+    if is_lifecycle_paused == Some(true) {
+        paused.insert(LIFECYCLE_WORKER.to_owned());
+    }
+
+    let mut workers = Vec::new();
+    for report in operators.scm(ListWorkers {}).await? {
+        for worker in report.workers {
+            let is_known = report.age_ms < REPORT_STALE_MS
+                && (worker.name != LIFECYCLE_WORKER || is_lifecycle_paused.is_some());
+            let state = match (worker.activity, paused.contains(&worker.name)) {
+                _ if !is_known => WorkerState::Unknown,
+                (WorkerActivity::Paused, true) => WorkerState::Paused,
+                (_, true) => WorkerState::Pausing,
+                (WorkerActivity::Starting | WorkerActivity::Paused, false) => WorkerState::Starting,
+                (WorkerActivity::Idle, false) => WorkerState::Idle,
+                (WorkerActivity::Busy, false) => WorkerState::Busy,
+            };
+
+            // Only a worker that takes turns keeps its backlog current.
+            let is_running = matches!(state, WorkerState::Idle | WorkerState::Busy);
+            workers.push(WorkerInfo {
+                name: worker.name,
+                node: report.node.clone(),
+                state,
+                essential: worker.essential,
+                unit: worker.unit,
+                done: worker.done,
+                backlog: worker.backlog.filter(|_| is_running),
+                rate_limit: worker.rate_limit,
+                last_turn_ms: worker.last_turn_ms,
+                last_error: worker.last_error,
+            });
+        }
+    }
+
+    workers.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
+    Ok(WorkerList { paused, workers })
+}
+
+async fn set_paused(operators: &Operators, request: SetWorkerPaused) -> ApiResult<()> {
+    let SetWorkerPaused { name, is_paused } = request;
+    if name == LIFECYCLE_WORKER {
+        operators.om(PauseLifecycle { is_paused }).await
+    } else {
+        operators.scm(PauseWorker { name, is_paused }).await
+    }
+}

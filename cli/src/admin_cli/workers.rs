@@ -1,0 +1,97 @@
+//! `ferrozone admin workers list | pause | resume`: the background jobs of all nodes.
+
+use std::time::Duration;
+
+use admin_api::{GetWorkers, Refusal, SetWorkerPaused, WorkerList, WorkerState};
+use clap::Subcommand;
+use tokio::time::{sleep, timeout};
+use wire::clock::{self, UnixMs};
+
+use super::{Screen, word};
+use crate::show::{ago, bound, printable, table};
+
+/// How long `pause` waits for the worker to finish its turn.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often `pause` checks whether it has.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum WorkersCommand {
+    /// List the workers of all nodes with their progress and errors.
+    List,
+    /// Pause a worker on all nodes, and wait until it has stopped. The pause survives restarts.
+    Pause {
+        /// The name of the worker, as `list` shows it.
+        name: String,
+    },
+    /// Let a paused worker run again.
+    Resume {
+        /// The name of the worker.
+        name: String,
+    },
+}
+
+pub(super) async fn run(screen: &Screen, command: WorkersCommand) -> anyhow::Result<()> {
+    match command {
+        WorkersCommand::List => {
+            screen.show(GetWorkers {}, |list| list_text(list, clock::now_ms())).await
+        }
+        WorkersCommand::Pause { name } => pause(screen, &name).await,
+        WorkersCommand::Resume { name } => {
+            screen.api.call(SetWorkerPaused { name: name.clone(), is_paused: false }).await?;
+            screen.done(&(), &format!("Resumed {name}."))
+        }
+    }
+}
+
+async fn pause(screen: &Screen, name: &str) -> anyhow::Result<()> {
+    screen.api.call(SetWorkerPaused { name: name.to_owned(), is_paused: true }).await?;
+
+    let list = timeout(PAUSE_TIMEOUT, wait_until_paused(screen, name)).await.map_err(|_| {
+        let message = format!(
+            "the pause is stored, but {name} may still be working: see ferrozone admin workers list"
+        );
+        Refusal::new("outcome_unknown", message)
+    })?;
+
+    let mut text = format!("Paused {name} on all nodes that report.\n");
+    for silent in list.workers.iter().filter(|worker| worker.state == WorkerState::Unknown) {
+        let node = printable(&silent.node);
+        text += &format!("{node} does not report. It learns of the pause when it reaches SCM.\n");
+    }
+    screen.print(&list, &text)
+}
+
+/// Returns the workers with this name once all that report are paused.
+async fn wait_until_paused(screen: &Screen, name: &str) -> WorkerList {
+    loop {
+        // The list may fail during an election, which does not affect the pause.
+        if let Ok(mut list) = screen.api.call(GetWorkers {}).await {
+            list.workers.retain(|worker| worker.name == name);
+            let any_is = |state| list.workers.iter().any(|worker| worker.state == state);
+            if any_is(WorkerState::Paused) && !any_is(WorkerState::Pausing) {
+                return list;
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn list_text(list: &WorkerList, now_ms: UnixMs) -> String {
+    let rows = list.workers.iter().map(|worker| {
+        vec![
+            worker.name.clone(),
+            worker.node.clone(),
+            word(&worker.state),
+            if worker.essential.is_some() { "no" } else { "yes" }.to_owned(),
+            format!("{} {}", worker.done, worker.unit),
+            bound(worker.backlog, |backlog| backlog.to_string()),
+            bound(worker.rate_limit, |limit| format!("{limit}/s")),
+            bound(worker.last_turn_ms, |then_ms| ago(then_ms, now_ms)),
+            worker.last_error.clone().unwrap_or_default(),
+        ]
+    });
+    let header =
+        ["worker", "node", "state", "pausable", "done", ">backlog", ">limit", "last turn", "error"];
+    table(&header, rows)
+}

@@ -1,0 +1,54 @@
+//! Reports the workers of this node to SCM, and pauses those that SCM names.
+//!
+//! While SCM does not answer, every worker stays as it is.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::failover::ScmClient;
+use client::service::call_scm;
+use platform::worker::{Progress, Spec, Worker, Workers};
+use tokio::sync::Notify;
+use wire::host::HostPort;
+use wire::status::{Failure, Status};
+use wire::worker::{REPORT_INTERVAL_MS, ReportWorkers};
+
+pub(crate) struct WorkerReport {
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) node: String,
+    pub(crate) address: Option<HostPort>,
+}
+
+impl Worker for WorkerReport {
+    type Owner = ScmClient;
+
+    fn spec(&self, _: &ScmClient) -> Spec {
+        Spec {
+            essential: Some("it pauses and resumes the other workers"),
+            is_quiet: true,
+            ..Spec::new("worker-report", "reports", Duration::from_millis(REPORT_INTERVAL_MS))
+        }
+    }
+
+    async fn turn(&mut self, scm: &Arc<ScmClient>) -> Result<Progress, Failure> {
+        let report = self.workers.report();
+        let request = ReportWorkers {
+            node: self.node.clone(),
+            address: self.address.clone(),
+            workers: report.statuses(),
+        };
+
+        let paused = match call_scm(&**scm, request).await {
+            // An older SCM cannot decode the call, and has no pauses either.
+            Err(failure) if failure.status == Status::Invalid => BTreeSet::new(),
+            result => result?,
+        };
+        report.set_paused(&paused);
+        Ok(Progress::done(1))
+    }
+
+    fn wake_signal(&self) -> Option<&Notify> {
+        Some(self.workers.started())
+    }
+}

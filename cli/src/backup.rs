@@ -9,7 +9,7 @@
 //! containers of SCM.
 //!
 //! Not here: the file's format (`consensus`), adding more nodes afterwards
-//! (`admin_cli::membership`).
+//! (`admin::membership`).
 
 use std::fs::File;
 use std::io::BufReader;

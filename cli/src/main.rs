@@ -7,7 +7,7 @@
 //! a configuration or data directory that cannot be used. `admin`, `sh` and `bench` have more,
 //! which their help lists.
 
-mod admin_cli;
+mod admin;
 mod backup;
 mod bench;
 mod certificates;
@@ -18,10 +18,10 @@ mod env;
 mod fresh_file;
 mod manual;
 mod reach;
-mod s3_cli;
+mod s3;
 mod salvage;
 mod server;
-mod sh_cli;
+mod sh;
 mod show;
 mod top;
 
@@ -46,37 +46,37 @@ enum Command {
     /// Print client settings for a server's data directory.
     Env(env::EnvArgs),
     /// Make a bucket.
-    Mb(s3_cli::MbArgs),
+    Mb(s3::MbArgs),
     /// List buckets, or the objects and folders in one.
-    Ls(s3_cli::LsArgs),
+    Ls(s3::LsArgs),
     /// Say how much the objects in buckets and folders take.
-    Du(s3_cli::DuArgs),
+    Du(s3::DuArgs),
     /// Copy files to S3, from S3, or within S3.
-    Cp(s3_cli::CpArgs),
+    Cp(s3::CpArgs),
     /// Move files to S3, from S3, or within S3.
-    Mv(s3_cli::MvArgs),
+    Mv(s3::MvArgs),
     /// Make a folder or bucket like another one, by copying what differs.
-    Sync(s3_cli::SyncArgs),
+    Sync(s3::SyncArgs),
     /// Bring buckets over from another S3 server, with all versions.
-    Mirror(s3_cli::MirrorArgs),
+    Mirror(s3::MirrorArgs),
     /// Print an object.
-    Cat(s3_cli::CatArgs),
+    Cat(s3::CatArgs),
     /// Delete an object, or a folder with all objects in it.
-    Rm(s3_cli::RmArgs),
+    Rm(s3::RmArgs),
     /// Make a link with which anyone can fetch or store an object for some time.
-    Share(s3_cli::ShareArgs),
+    Share(s3::ShareArgs),
     /// Remove an empty bucket.
-    Rb(s3_cli::RbArgs),
+    Rb(s3::RbArgs),
     /// Make the files of a cluster's nodes.
     Cluster(cluster_init::ClusterArgs),
     /// Manage a cluster: status, datanodes, containers, repair, where a key is.
-    Admin(admin_cli::AdminArgs),
+    Admin(admin::AdminArgs),
     /// Look for what makes a server slow, unreachable or unsafe, and say what to do.
     Doctor(doctor::DoctorArgs),
     /// Show the cluster live in a terminal.
     Top(top::TopArgs),
     /// Manage Ozone's namespace: volumes, buckets, links, quotas, keys.
-    Sh(sh_cli::ShArgs),
+    Sh(sh::ShArgs),
     /// Measure an S3 endpoint.
     Bench(Box<bench::BenchArgs>),
     /// Print a script that completes commands in a shell.
@@ -89,22 +89,22 @@ fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
         Command::Server(args) => server::run(args),
         Command::Env(args) => env::run(&args).map(|()| ExitCode::SUCCESS),
-        Command::Mb(args) => run_async(s3_cli::mb(args)),
-        Command::Ls(args) => run_async(s3_cli::ls(args)),
-        Command::Du(args) => run_async(s3_cli::du(args)),
-        Command::Cp(args) => run_async(s3_cli::cp(args)),
-        Command::Mv(args) => run_async(s3_cli::mv(args)),
-        Command::Sync(args) => run_async(s3_cli::sync(args)),
-        Command::Mirror(args) => run_async(s3_cli::mirror(args)),
-        Command::Cat(args) => run_async(s3_cli::cat(args)),
-        Command::Rm(args) => run_async(s3_cli::rm(args)),
-        Command::Share(args) => run_async(s3_cli::share(args)),
-        Command::Rb(args) => run_async(s3_cli::rb(args)),
+        Command::Mb(args) => run_async(s3::mb(args)),
+        Command::Ls(args) => run_async(s3::ls(args)),
+        Command::Du(args) => run_async(s3::du(args)),
+        Command::Cp(args) => run_async(s3::cp(args)),
+        Command::Mv(args) => run_async(s3::mv(args)),
+        Command::Sync(args) => run_async(s3::sync(args)),
+        Command::Mirror(args) => run_async(s3::mirror(args)),
+        Command::Cat(args) => run_async(s3::cat(args)),
+        Command::Rm(args) => run_async(s3::rm(args)),
+        Command::Share(args) => run_async(s3::share(args)),
+        Command::Rb(args) => run_async(s3::rb(args)),
         Command::Cluster(args) => cluster_init::run(&args).map(|()| ExitCode::SUCCESS),
-        Command::Admin(args) => run_async(admin_cli::run(args)),
+        Command::Admin(args) => run_async(admin::run(args)),
         Command::Doctor(args) => run_async(doctor::run(args)),
         Command::Top(args) => run_async(top::run(args)),
-        Command::Sh(args) => run_async(sh_cli::run(args)),
+        Command::Sh(args) => run_async(sh::run(args)),
         Command::Bench(args) => run_async(bench::run(*args)),
         Command::Completions(args) => manual::completions(&args, Arguments::command()),
         Command::Man(args) => manual::man(&args, Arguments::command()),

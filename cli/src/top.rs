@@ -11,9 +11,9 @@ use admin_api::{Activity, ActivityPeriod, Client, GetActivity, GetStatus};
 use clap::Args;
 use wire::clock;
 
-use crate::admin_cli::glance;
+use crate::admin::glance;
 use crate::reach::{EXIT_CODES, ReachArgs};
-use crate::s3_cli::write_out;
+use crate::s3::write_out;
 use crate::show::{fields, printable, size, time};
 
 /// Switches to the terminal's second screen and hides the cursor; and back.

@@ -843,8 +843,8 @@ mod tests {
                 .header("authorization", "AWS a:b")
                 .header("date", "Thu, 01 Jan 1970 00:00:00 GMT");
             let (parts, ()) = request.body(()).unwrap().into_parts();
-            match auth::parse(&parts, 0, &auth::Settings::default()) {
-                Ok(auth::Presented::V2(presented)) => {
+            match auth::parse(&parts, 0, &auth::SignatureSettings::default()) {
+                Ok(auth::UnverifiedSignature::V2(presented)) => {
                     assert!(
                         presented
                             .strings_to_sign(&parts, None)

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use auth::Identity;
+use auth::UserIdentity;
 use http::HeaderValue;
 
 use crate::access::authentication::{Signed, authenticate};
@@ -47,7 +47,7 @@ async fn perform(context: &Arc<RequestContext>, source: Source) -> Outcome {
 async fn authenticate_form(
     context: &RequestContext,
     body: &[u8],
-) -> Result<Arc<Identity>, S3Error> {
+) -> Result<Arc<UserIdentity>, S3Error> {
     let mut parts = context.parts.clone();
     let digest = HeaderValue::from_str(&hex::encode(sha256(body)));
     // Only clients of S3 send this header. Others sign the digest all the same.
@@ -66,7 +66,7 @@ async fn authenticate_form(
     Ok(user)
 }
 
-fn identity(user: &Identity) -> response::Response {
+fn identity(user: &UserIdentity) -> response::Response {
     let id = &user.user_id;
     let mut xml = XmlWriter::new();
     xml.root_in("GetCallerIdentityResponse", STS_NAMESPACE);

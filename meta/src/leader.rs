@@ -10,7 +10,7 @@
 
 use std::sync::Weak;
 
-use consensus::Terms;
+use consensus::LeaderTerms;
 use platform::worker;
 
 use crate::server::Om;
@@ -18,7 +18,7 @@ use crate::workers;
 
 /// Starts and stops the workers as leadership comes and goes. Returns when it is told to stop or
 /// this OM is dropped.
-pub(crate) async fn follow(om: Weak<Om>, mut terms: Terms) {
+pub(crate) async fn follow(om: Weak<Om>, mut terms: LeaderTerms) {
     while let Some(term) = terms.begun().await {
         let Some(leading) = om.upgrade() else { return };
         let running = workers::start(&leading, leading.memory_of(term));

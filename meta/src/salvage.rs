@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use consensus::{OpenError, Stopped, StoreError};
+use consensus::{OfflineReplica, OpenError, StoreError};
 use wire::clock;
 use wire::ids::{ContainerId, LeaseId};
 use wire::scm::Lease;
@@ -22,7 +22,7 @@ use crate::state::schema::BLOCK;
 use crate::state::{OmState, RowsExt, lease};
 
 /// An OM that no process has open.
-pub struct StoppedOm(Stopped);
+pub struct StoppedOm(OfflineReplica);
 
 impl StoppedOm {
     /// Reads the directory as a start does. Blocking.
@@ -30,7 +30,7 @@ impl StoppedOm {
     /// # Errors
     /// The error says what the operator can do.
     pub fn open(config: &OmConfig) -> Result<Self, OpenError> {
-        Ok(Self(Stopped::open::<OmState>(&group_config(config))?))
+        Ok(Self(OfflineReplica::open::<OmState>(&group_config(config))?))
     }
 
     /// Returns what is wrong with the log. None if OM can start as it is.

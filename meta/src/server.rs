@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use client::service::{CallError, ScmService};
 use consensus::{
-    BackupInfo, Follower, Group, GroupConfig, GroupStatus, Leadership, PeerEndpoint, Priority,
+    BackupInfo, Group, GroupConfig, GroupStatus, LeaderTask, Leadership, PeerEndpoint, Priority,
     ProposeError, ReadError, ReadView, RestoreError, SnapshotStream, StoreError, Table,
 };
 use parking_lot::RwLock;
@@ -60,7 +60,7 @@ pub struct Om {
     /// Number of requests of gateways and operators so far. Workers see from it whether others need
     /// the log.
     requests: AtomicU64,
-    follower: Follower,
+    follower: LeaderTask,
     lock_clock: Arc<LockClock>,
     clock_keeper: lock_clock::Keeper,
 }
@@ -139,7 +139,7 @@ impl Om {
             sealer: Sealer::new(&config.cluster_key),
             metrics: Metrics::new(),
             requests: AtomicU64::new(0),
-            follower: Follower::default(),
+            follower: LeaderTask::default(),
             lock_clock,
             clock_keeper: lock_clock::Keeper::default(),
             group,
@@ -287,7 +287,7 @@ impl Om {
     /// Ends this replica for good if it has peers and a damaged row. It is rebuilt from the peers.
     pub(crate) fn stop_if_damaged(&self, error: &StoreError) {
         if matches!(error, StoreError::Corrupt { .. }) && self.has_peers() {
-            self.group.condemn(&error.to_string());
+            self.group.quarantine(&error.to_string());
         }
     }
 

@@ -95,7 +95,7 @@ struct LocalBackend {
 impl web_console::Backend for LocalBackend {
     async fn s3(&self, request: Request, peer: IpAddr) -> Response {
         match self.gateway.get() {
-            Some(gateway) => gateway.answer(request, peer, self.is_secure).await.map(Body::new),
+            Some(gateway) => gateway.answer(request, peer, self.is_secure).await,
             None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
         }
     }

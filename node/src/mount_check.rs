@@ -8,7 +8,7 @@
 //!
 //! A directory whose disk is not mounted looks like an unused one. Without this note the server
 //! would start as an empty store and report no problem. In a cluster OM and SCM have their own
-//! notes (`consensus::Marker`), and other nodes hold what an empty disk lacks.
+//! notes (`consensus::ReplicaMarkers`), and other nodes hold what an empty disk lacks.
 //!
 //! Not here: a data directory that is missing completely. A new server starts like that.
 

@@ -85,7 +85,7 @@ impl Node {
 
         let workers = Workers::supervised();
         certificates.watch(&workers);
-        memory::give_back_freed(&workers);
+        memory::start_trimming(&workers);
 
         let stopping = CancellationToken::new();
         let draining = stopping.child_token();

@@ -1,6 +1,6 @@
 //! Settings with which commands open OM and SCM of a stopped node, to restore or salvage them.
 
-use consensus::Place;
+use consensus::ReplicaConfig;
 use meta::OmConfig;
 use scm::ScmConfig;
 
@@ -22,12 +22,12 @@ pub fn scm_config(config: &Config, cluster: &Cluster) -> anyhow::Result<ScmConfi
 
 /// Returns the place of a replica that is made from a backup. Meanwhile it votes alone and has no
 /// contact with peers.
-fn restored_place(config: &Config, group: Group) -> anyhow::Result<Place> {
-    let Some(place) = config.place(group)? else { return Ok(Place::default()) };
-    Ok(Place {
+fn restored_place(config: &Config, group: Group) -> anyhow::Result<ReplicaConfig> {
+    let Some(place) = config.place(group)? else { return Ok(ReplicaConfig::default()) };
+    Ok(ReplicaConfig {
         member: Some(place.member),
         voters: place.voters,
         join: place.is_joining,
-        ..Place::default()
+        ..ReplicaConfig::default()
     })
 }

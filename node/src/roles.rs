@@ -33,7 +33,7 @@ use client::relay::Relay;
 use client::service::{
     DatanodeService, Datanodes, GatewayService, OmService, ScmService, call_om, call_scm,
 };
-use consensus::{Marker, PeerEndpoint, PeerTransport, Place};
+use consensus::{PeerEndpoint, PeerTransport, ReplicaConfig, ReplicaMarkers};
 use datanode::DatanodeConfig;
 use futures_util::future::join_all;
 use meta::OmConfig;
@@ -367,21 +367,21 @@ impl Network {
     }
 
     /// Returns this node's place in a group.
-    fn place(&self, config: &Config, group: Group) -> anyhow::Result<Place> {
-        let Some(place) = config.place(group)? else { return Ok(Place::default()) };
+    fn place(&self, config: &Config, group: Group) -> anyhow::Result<ReplicaConfig> {
+        let Some(place) = config.place(group)? else { return Ok(ReplicaConfig::default()) };
         let transport = self.peers.clone().map(|peers| peers as Arc<dyn PeerTransport>);
         let dir = config.marker_dir();
         // Not `open_own`, because the directory also holds configuration that other users may have
         // to read.
         let opened = Directory::open(&dir).with_context(|| format!("open {}", dir.display()));
-        let marker = Marker::new(Arc::new(opened.context(Unusable)?));
-        Ok(Place {
+        let marker = ReplicaMarkers::new(Arc::new(opened.context(Unusable)?));
+        Ok(ReplicaConfig {
             member: Some(place.member),
             voters: place.voters,
             join: place.is_joining,
             transport,
             marker: Some(marker),
-            ..Place::default()
+            ..ReplicaConfig::default()
         })
     }
 

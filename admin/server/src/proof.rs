@@ -194,11 +194,14 @@ impl Verifier {
         let Some(root) = &self.root else {
             return Err(ApiError::Unauthenticated("the proof is malformed"));
         };
-        let settings = auth::Settings { region: root.region.clone(), ..auth::Settings::default() };
+        let settings = auth::SignatureSettings {
+            region: root.region.clone(),
+            ..auth::SignatureSettings::default()
+        };
         let wrong = || {
             ApiError::Unauthenticated("the signature is malformed, wrong, expired or not root's")
         };
-        let auth::Presented::V4(presented) =
+        let auth::UnverifiedSignature::V4(presented) =
             auth::parse(head, now_ms, &settings).map_err(|_| wrong())?
         else {
             return Err(wrong());
@@ -219,7 +222,7 @@ impl Verifier {
         );
         attempt.record(presented.verify(head, &key.ok_or_else(wrong)?))?.map_err(|_| wrong())?;
 
-        let auth::Payload::Signed(hash) = presented.payload() else {
+        let auth::PayloadMode::Signed(hash) = presented.payload() else {
             return Err(ApiError::Unauthenticated(
                 "the body must be signed: send x-amz-content-sha256",
             ));

@@ -115,7 +115,7 @@ pub(crate) async fn run(args: DoctorArgs) -> anyhow::Result<ExitCode> {
         true => serde_json::to_string_pretty(&findings)? + "\n",
         false => findings.iter().map(Finding::text).collect(),
     };
-    crate::s3_cli::write_out(text.as_bytes())?;
+    crate::s3::write_out(text.as_bytes())?;
     let is_problem = findings.iter().any(|finding| finding.verdict == Verdict::Problem);
     Ok(if is_problem { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

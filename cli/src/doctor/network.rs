@@ -16,7 +16,7 @@ use s3_client::{Credentials, S3Client};
 use tokio::time::timeout;
 
 use super::Finding;
-use crate::s3_cli::client_of;
+use crate::s3::client_of;
 
 /// How long another node may take to answer.
 const DEADLINE: Duration = Duration::from_secs(5);

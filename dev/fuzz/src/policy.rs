@@ -9,8 +9,8 @@ use std::net::Ipv4Addr;
 
 use anyhow::Result;
 use auth::{
-    Action, Conditions, Identity, Listing, Object, Policy, Question, Reason, Requester, Rules,
-    Verdict, Writing, authorize, explain,
+    AccessQuery, AccessRules, AccessVerdict, Action, ListingArguments, ObjectAccessInfo, Policy,
+    RequestProperties, Requester, UserIdentity, VerdictReason, WriteArguments, authorize, explain,
 };
 use wire::om::KeySettings;
 
@@ -39,19 +39,20 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 pub(crate) fn run(input: &[u8]) -> Result<()> {
     let [document, value] = split(input);
     let policy = Policy::parse(document, "bucket")?;
-    let rules = Rules { owner: Some("owner"), policy: Some(&policy), ..Rules::default() };
+    let rules =
+        AccessRules { owner: Some("owner"), policy: Some(&policy), ..AccessRules::default() };
 
     let text = &*String::from_utf8_lossy(value);
     let settings =
         KeySettings { tags: vec![("team".into(), text.into())], ..KeySettings::default() };
-    let object = Object { owner: "owner", acl: None, tags: &settings.tags };
-    let user = Identity {
+    let object = ObjectAccessInfo { owner: "owner", acl: None, tags: &settings.tags };
+    let user = UserIdentity {
         access_key: "key".into(),
         user_id: "user".into(),
         display_name: text.into(),
         email: None,
     };
-    let base = Question {
+    let base = AccessQuery {
         requester: Requester::Anonymous,
         action: Action::GetObject,
         bucket: Some("bucket"),
@@ -59,27 +60,28 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
         version_id: None,
         object: None,
         settings: Some(&settings),
-        listing: Listing { prefix: Some(text), delimiter: Some("/"), max_keys: Some(100) },
-        writing: Writing { canned_acl: Some("private"), ..Writing::default() },
-        conditions: Conditions {
+        listing: ListingArguments { prefix: Some(text), delimiter: Some("/"), max_keys: Some(100) },
+        writing: WriteArguments { canned_acl: Some("private"), ..WriteArguments::default() },
+        conditions: RequestProperties {
             address: Some(Ipv4Addr::new(192, 0, 2, 1).into()),
             time_ms: NOW_MS,
             referer: Some(value),
             user_agent: Some(value),
-            ..Conditions::default()
+            ..RequestProperties::default()
         },
     };
 
     let other_action = Action::ALL[input.len() % Action::ALL.len()];
     for action in [Action::GetObject, Action::PutObject, Action::ListBucket, other_action] {
         for requester in [Requester::Anonymous, Requester::User(&user)] {
-            let question = Question { requester, action, ..base };
+            let question = AccessQuery { requester, action, ..base };
             let early = authorize(&question, &rules);
             explain(&question, &rules, early);
 
-            let late = authorize(&Question { object: Some(object), ..question }, &rules);
-            let is_too_costly = [early, late].contains(&Verdict::Denied(Reason::TooCostly));
-            if early != Verdict::NeedsObject && !is_too_costly {
+            let late = authorize(&AccessQuery { object: Some(object), ..question }, &rules);
+            let is_too_costly =
+                [early, late].contains(&AccessVerdict::Denied(VerdictReason::TooCostly));
+            if early != AccessVerdict::NeedsObject && !is_too_costly {
                 assert_eq!(discriminant(&early), discriminant(&late), "{question:?}");
             }
         }

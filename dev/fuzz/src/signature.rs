@@ -6,7 +6,9 @@
 //! Property: a signed request is refused if its method changes.
 
 use anyhow::{Context, Result, bail};
-use auth::{AuthError, Presented, SecretKey, Settings, SigningKey, Verified};
+use auth::{
+    AuthError, SecretKey, SignatureSettings, SigningKey, UnverifiedSignature, VerifiedRequest,
+};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use hmac::{Hmac, KeyInit, Mac};
 use http::request::Parts;
@@ -61,7 +63,9 @@ pub(crate) fn run(input: &[u8]) -> Result<()> {
     let unsigned = parse_head(input)?;
 
     let field = |name: &str| unsigned.headers.get(name)?.to_str().ok();
-    if let Ok(Presented::V4(form)) = auth::parse_form(field, &Settings::default()) {
+    if let Ok(UnverifiedSignature::V4(form)) =
+        auth::parse_form(field, &SignatureSettings::default())
+    {
         form.verify_policy("", &SigningKey::decoy()).expect_err("a form needs its signature");
         return Ok(());
     }
@@ -93,31 +97,31 @@ pub(crate) fn head_v4(request: &str, timestamp: &str, headers: &[&str]) -> Strin
 /// Signs the string that the verifier expects. Returns the signed head and its signature.
 pub(crate) fn sign(text: &[u8], now_ms: u64) -> Result<(Parts, String)> {
     let head = parse_head(text)?;
-    let signature = match auth::parse(&head, now_ms, &Settings::default())? {
-        Presented::V4(presented) => {
+    let signature = match auth::parse(&head, now_ms, &SignatureSettings::default())? {
+        UnverifiedSignature::V4(presented) => {
             let key = signing_key(presented.day(), presented.region())?;
             match presented.verify(&head, &SigningKey::decoy()).expect_err("the key is wrong") {
                 AuthError::SignatureDoesNotMatch(found) => sign_v4(&key, &found.string_to_sign),
                 error => return Err(error.into()),
             }
         }
-        Presented::V2(presented) => {
+        UnverifiedSignature::V2(presented) => {
             let signature = sign_v2(&presented.strings_to_sign(&head, None)[0]);
             let is_in_query = !head.headers.contains_key("authorization");
             if is_in_query { signature.replace('+', "%2B") } else { signature }
         }
-        Presented::Anonymous(_) => bail!("the request is anonymous"),
+        UnverifiedSignature::Anonymous(_) => bail!("the request is anonymous"),
     };
     Ok((parse_head(&replace(text, PLACEHOLDER.as_bytes(), signature.as_bytes()))?, signature))
 }
 
-pub(crate) fn verify(head: &Parts) -> Result<Verified> {
-    Ok(match auth::parse(head, NOW_MS, &Settings::default())? {
-        Presented::V4(presented) => {
+pub(crate) fn verify(head: &Parts) -> Result<VerifiedRequest> {
+    Ok(match auth::parse(head, NOW_MS, &SignatureSettings::default())? {
+        UnverifiedSignature::V4(presented) => {
             presented.verify(head, &signing_key(presented.day(), presented.region())?)?
         }
-        Presented::V2(presented) => presented.verify(head, &secret(), None)?,
-        Presented::Anonymous(_) => bail!("the request is anonymous"),
+        UnverifiedSignature::V2(presented) => presented.verify(head, &secret(), None)?,
+        UnverifiedSignature::Anonymous(_) => bail!("the request is anonymous"),
     })
 }
 

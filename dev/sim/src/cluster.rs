@@ -23,14 +23,14 @@ use std::time::Duration;
 use checker::History;
 use client::failover::{OmClient, ScmClient, Way};
 use client::service::{DatanodeService, Datanodes, OmService, ScmService, call_om, call_scm};
-use consensus::{PeerTransport, Place};
+use consensus::{PeerTransport, ReplicaConfig};
 use datanode::extent::{ContainerHeader, PAGE_BYTES as PAGE};
 use datanode::{Datanode, DatanodeConfig};
 use meta::{Om, OmConfig};
 use parking_lot::Mutex;
 use platform::disk::DiskIo;
 use platform::node::{self, NodeIndex};
-use platform::simulated::{Faults, SimulatedDisk};
+use platform::simulated::{DiskFaults, SimulatedDisk};
 use platform::task;
 use rand::Rng;
 use rand::seq::IndexedRandom;
@@ -548,7 +548,7 @@ impl Cluster {
     /// Makes the next sync of a node's first disk fail.
     pub(crate) fn fail_sync(&self, index: NodeIndex) {
         if let Some(disk) = self.disks.borrow().get(&index).and_then(|disks| disks.first()) {
-            disk.set_faults(Faults { next_sync_fails: true, ..Faults::default() });
+            disk.set_faults(DiskFaults { next_sync_fails: true, ..DiskFaults::default() });
         }
     }
 
@@ -567,7 +567,7 @@ impl Cluster {
     pub(crate) fn heal_disks(&self) {
         for (index, disks) in &*self.disks.borrow() {
             for disk in disks {
-                disk.set_faults(Faults::default());
+                disk.set_faults(DiskFaults::default());
                 disk.set_capacity(if *index < DATANODE_FIRST {
                     META_DISK_BYTES
                 } else {
@@ -702,7 +702,14 @@ async fn open_meta(
     let log_keep_entries = Some(knobs.log_keep_entries);
     let join = member.as_ref().is_some_and(|member| !founders.contains(member));
     let voters = if join { Vec::new() } else { founders };
-    let place = Place { member, voters, join, transport, log_keep_entries, ..Place::default() };
+    let place = ReplicaConfig {
+        member,
+        voters,
+        join,
+        transport,
+        log_keep_entries,
+        ..ReplicaConfig::default()
+    };
     let scm_config = ScmConfig {
         disk: Some(disk(1)),
         place: place.clone(),

@@ -165,7 +165,7 @@ pub(crate) async fn client(run: Rc<Run>, number: usize) {
         match (&ask, &answer) {
             (Ask::Put { key, .. }, Answer::Written { content, .. })
             | (Ask::Get { key }, Answer::Found { content, .. }) => {
-                drop(seen.insert(*key, *content))
+                seen.insert(*key, *content);
             }
             (Ask::Put { key, .. }, Answer::Refused { current: Some(current) }) => {
                 seen.insert(*key, *current);

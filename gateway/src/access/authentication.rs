@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use auth::{
-    AuthError, Identity, LoggedBucket, Payload, Presented, Requester, Settings, Signature,
-    SigningKey, Verified,
+    AuthError, LoggedBucket, PayloadMode, Requester, SignatureInfo, SignatureSettings, SigningKey,
+    UnverifiedSignature, UserIdentity, VerifiedRequest,
 };
 use client::http::{Attempt, Sender};
 use client::service::CallError;
@@ -39,9 +39,9 @@ const KEYS_MAX: usize = 10_000;
 
 /// The cache of signing keys, and the settings for verifying signatures.
 pub(crate) struct SigningKeys {
-    settings: Settings,
+    settings: SignatureSettings,
     /// The same for requests to STS.
-    sts: Settings,
+    sts: SignatureSettings,
     known: Cache<KeyScope, Arc<KnownKey>>,
     lookups: Lookups<KeyScope, Arc<KnownKey>>,
 }
@@ -57,25 +57,25 @@ pub(super) struct KeyScope {
 
 pub(super) struct KnownKey {
     key: SigningKey,
-    pub(super) identity: Arc<Identity>,
+    pub(super) identity: Arc<UserIdentity>,
     access_version: u64,
 }
 
 impl SigningKeys {
     /// Returns the settings for verifying signatures.
-    pub(crate) fn settings(&self) -> &Settings {
+    pub(crate) fn settings(&self) -> &SignatureSettings {
         &self.settings
     }
 
     pub(crate) fn new(config: &GatewayConfig) -> Self {
-        let settings = Settings {
+        let settings = SignatureSettings {
             region: config.region.clone(),
             strict_region: config.strict_region,
             sigv2_presign: config.sigv2_presign,
             sigv2_header: config.sigv2_header,
-            ..Settings::default()
+            ..SignatureSettings::default()
         };
-        let sts = Settings { service: "sts", sigv2_presign: false, ..settings.clone() };
+        let sts = SignatureSettings { service: "sts", sigv2_presign: false, ..settings.clone() };
         Self { settings, sts, known: Cache::new(KEYS_MAX), lookups: Lookups::new() }
     }
 
@@ -93,7 +93,7 @@ impl SigningKeys {
 #[expect(clippy::large_enum_variant, reason = "a request has one, and most are signed")]
 pub(crate) enum Caller {
     /// The request has no signature.
-    Anonymous(Payload),
+    Anonymous(PayloadMode),
     /// A user signed the request.
     User(User),
     /// This server itself delivers the access log of a bucket.
@@ -103,8 +103,8 @@ pub(crate) enum Caller {
 /// A user whose signature was verified.
 #[derive(Debug)]
 pub(crate) struct User {
-    pub(crate) identity: Arc<Identity>,
-    pub(crate) verified: Verified,
+    pub(crate) identity: Arc<UserIdentity>,
+    pub(crate) verified: VerifiedRequest,
     /// The version of OM's users and keys by which the signature was verified.
     pub(super) access_version: AtomicU64,
     /// The scope of the signing key that verified the request. None if OM computed the signature
@@ -116,10 +116,10 @@ pub(crate) struct User {
 
 impl Caller {
     /// Returns how the body is protected.
-    pub(crate) fn payload(&self) -> &Payload {
+    pub(crate) fn payload(&self) -> &PayloadMode {
         match self {
             Self::Anonymous(payload) => payload,
-            Self::LogDelivery(_) => &Payload::Unsigned,
+            Self::LogDelivery(_) => &PayloadMode::Unsigned,
             Self::User(user) => user.verified.payload(),
         }
     }
@@ -141,7 +141,7 @@ impl Caller {
     }
 
     /// Returns the user who signed the request.
-    pub(crate) fn identity(&self) -> Option<&Arc<Identity>> {
+    pub(crate) fn identity(&self) -> Option<&Arc<UserIdentity>> {
         match self {
             Self::Anonymous(_) | Self::LogDelivery(_) => None,
             Self::User(user) => Some(&user.identity),
@@ -149,7 +149,7 @@ impl Caller {
     }
 
     /// Returns how and when the request was signed, or None if it was not.
-    pub(crate) fn signature(&self) -> Option<Signature> {
+    pub(crate) fn signature(&self) -> Option<SignatureInfo> {
         match self {
             Self::Anonymous(_) | Self::LogDelivery(_) => None,
             Self::User(user) => Some(user.verified.signature()),
@@ -183,7 +183,7 @@ pub(crate) enum Signed<'a> {
 #[derive(Debug)]
 pub(crate) struct SignedPolicy {
     /// The signature.
-    pub(crate) presented: Presented,
+    pub(crate) presented: UnverifiedSignature,
     /// The policy as sent, in base64.
     pub(crate) policy: String,
 }
@@ -206,8 +206,8 @@ pub(crate) async fn authenticate(
         Signed::Policy(form) => Some(form.clone()),
     };
     match presented {
-        Presented::Anonymous(payload) => Ok(Caller::Anonymous(payload)),
-        Presented::V4(presented) => {
+        UnverifiedSignature::Anonymous(payload) => Ok(Caller::Anonymous(payload)),
+        UnverifiedSignature::V4(presented) => {
             let mut attempt = gateway.config.throttle.begin(sender, presented.access_key())?;
             let scope = KeyScope {
                 access_key: presented.access_key().to_owned(),
@@ -242,7 +242,7 @@ pub(crate) async fn authenticate(
                 policy,
             }))
         }
-        Presented::V2(presented) => {
+        UnverifiedSignature::V2(presented) => {
             let mut attempt = gateway.config.throttle.begin(sender, presented.access_key())?;
             let strings = match signed {
                 Signed::Head(parts, target) | Signed::ToSts(parts, target) => {
@@ -299,8 +299,8 @@ fn unknown_key(
     }
 }
 
-fn identity_of(access_key: &str, user: UserInfo) -> Identity {
-    Identity {
+fn identity_of(access_key: &str, user: UserInfo) -> UserIdentity {
+    UserIdentity {
         access_key: access_key.to_owned(),
         user_id: user.id.0,
         display_name: user.display_name,

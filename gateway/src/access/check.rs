@@ -5,8 +5,8 @@
 
 use async_trait::async_trait;
 use auth::{
-    Action, Conditions, Identity, Listing, Object, Question, Requester, Scheme, Scope, Signature,
-    Verdict,
+    AccessQuery, AccessVerdict, Action, ActionScope, ListingArguments, ObjectAccessInfo,
+    RequestProperties, Requester, SignatureInfo, SignatureScheme, UserIdentity,
 };
 use client::service::{CallError, GatewayService};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -37,7 +37,7 @@ const ARGUMENTS: &[Argument] = &[
 
 /// A question whose parts were checked.
 struct Checked {
-    user: Option<Identity>,
+    user: Option<UserIdentity>,
     action: Action,
     headers: HeaderMap,
     arguments: Arguments,
@@ -100,7 +100,7 @@ impl Gateway {
         self.decide(check, &checked).await
     }
 
-    async fn find_user(&self, name: Option<&str>) -> Result<Option<Identity>, CallError> {
+    async fn find_user(&self, name: Option<&str>) -> Result<Option<UserIdentity>, CallError> {
         let Some(name) = name else { return Ok(None) };
         let names =
             vec![UserName::Id(UserId(name.to_owned())), UserName::DisplayName(name.to_owned())];
@@ -110,7 +110,7 @@ impl Gateway {
                 "no user, or more than one, is called {name}: give the user's canonical id"
             ))
         })?;
-        Ok(Some(Identity {
+        Ok(Some(UserIdentity {
             access_key: String::new(),
             user_id: user.id.0,
             display_name: user.display_name,
@@ -123,11 +123,11 @@ impl Gateway {
         check: &CheckAccess,
         checked: &Checked,
     ) -> Result<AccessDecision, CallError> {
-        let is_of_object = checked.action.scope() == Scope::Object;
+        let is_of_object = checked.action.scope() == ActionScope::Object;
         let key = check.key.as_ref().map(|key| key.as_str());
         let payload =
             checked.headers.get("x-amz-content-sha256").and_then(|value| value.to_str().ok());
-        let mut question = Question {
+        let mut question = AccessQuery {
             requester: checked.user.as_ref().map_or(Requester::Anonymous, Requester::User),
             action: checked.action,
             bucket: check.bucket.as_ref().map(|bucket| bucket.as_str()),
@@ -136,13 +136,16 @@ impl Gateway {
             object: None,
             settings: Some(&checked.arguments.settings),
             writing: checked.arguments.writing(),
-            listing: Listing { prefix: key.filter(|_| !is_of_object), ..Listing::default() },
-            conditions: Conditions {
+            listing: ListingArguments {
+                prefix: key.filter(|_| !is_of_object),
+                ..ListingArguments::default()
+            },
+            conditions: RequestProperties {
                 address: check.address,
                 time_ms: checked.now_ms,
                 is_secure: !check.is_insecure,
-                signature: checked.user.as_ref().map(|_| Signature {
-                    scheme: Scheme::HeaderV4,
+                signature: checked.user.as_ref().map(|_| SignatureInfo {
+                    scheme: SignatureScheme::HeaderV4,
                     signed_ms: Some(checked.now_ms),
                 }),
                 payload: payload.or(checked.user.as_ref().map(|_| "UNSIGNED-PAYLOAD")),
@@ -159,12 +162,12 @@ impl Gateway {
         let Some(key) = check
             .key
             .clone()
-            .filter(|_| auth::authorize(&question, &rules) == Verdict::NeedsObject)
+            .filter(|_| auth::authorize(&question, &rules) == AccessVerdict::NeedsObject)
         else {
             return Ok(decision(&question, &rules, ""));
         };
         if Ask::of(checked.action).is_about_upload() {
-            question.object = Some(Object::MISSING);
+            question.object = Some(ObjectAccessInfo::MISSING);
             return Ok(decision(
                 &question,
                 &rules,
@@ -182,7 +185,7 @@ impl Gateway {
             Err(CallError::Rejected(
                 Rejection::NoSuchKey | Rejection::NoSuchVersion | Rejection::IsDeleteMarker(_),
             )) => {
-                question.object = Some(Object::MISSING);
+                question.object = Some(ObjectAccessInfo::MISSING);
                 Ok(decision(&question, &rules, "; there is no such object now"))
             }
             Err(error) => Err(error),
@@ -190,10 +193,14 @@ impl Gateway {
     }
 }
 
-fn decision(question: &Question<'_>, rules: &auth::Rules<'_>, remark: &str) -> AccessDecision {
+fn decision(
+    question: &AccessQuery<'_>,
+    rules: &auth::AccessRules<'_>,
+    remark: &str,
+) -> AccessDecision {
     let verdict = auth::authorize(question, rules);
     AccessDecision {
-        is_allowed: matches!(verdict, Verdict::Allowed(_)),
+        is_allowed: matches!(verdict, AccessVerdict::Allowed(_)),
         why: auth::explain(question, rules, verdict) + remark,
     }
 }
@@ -210,13 +217,17 @@ fn action_of(check: &CheckAccess) -> Result<Action, CallError> {
     })?;
     let is_listing = matches!(action, Action::ListBucket | Action::ListBucketVersions);
     match (action.scope(), &check.bucket, &check.key) {
-        (Scope::Service, None, None)
-        | (Scope::Object, Some(_), Some(_))
-        | (Scope::Bucket, Some(_), None) => {}
-        (Scope::Bucket, Some(_), Some(_)) if is_listing => {}
-        (Scope::Service, ..) => return Err(invalid(format!("{name} is about no bucket"))),
-        (Scope::Bucket, ..) => return Err(invalid(format!("{name} is about a bucket and no key"))),
-        (Scope::Object, ..) => return Err(invalid(format!("{name} is about a bucket and a key"))),
+        (ActionScope::Service, None, None)
+        | (ActionScope::Object, Some(_), Some(_))
+        | (ActionScope::Bucket, Some(_), None) => {}
+        (ActionScope::Bucket, Some(_), Some(_)) if is_listing => {}
+        (ActionScope::Service, ..) => return Err(invalid(format!("{name} is about no bucket"))),
+        (ActionScope::Bucket, ..) => {
+            return Err(invalid(format!("{name} is about a bucket and no key")));
+        }
+        (ActionScope::Object, ..) => {
+            return Err(invalid(format!("{name} is about a bucket and a key")));
+        }
     }
     Ok(if check.version_id.is_some() { action.on_version() } else { action })
 }

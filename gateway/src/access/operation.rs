@@ -3,7 +3,7 @@
 //!
 //! Not here: the table of all operations (`routes`), the permission checks (see `permission`).
 
-use auth::{Action, Scope};
+use auth::{Action, ActionScope};
 use wire::om::{KeySettings, WriteCondition};
 
 use crate::protocol::arguments::{Argument, Arguments};
@@ -47,7 +47,7 @@ pub(crate) enum Effect {
 }
 
 /// A question to the authorizer. The names of bucket and key are added for each request, which
-/// makes an `auth::Question`.
+/// makes an `auth::AccessQuery`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ask {
     /// The action. If the request names a version, [`Action::on_version`] takes its place.
@@ -76,8 +76,8 @@ impl Ask {
     /// bucket.
     pub(crate) const fn of(action: Action) -> Self {
         let about = match action.scope() {
-            Scope::Service => Role::Service,
-            Scope::Bucket | Scope::Object => Role::Target,
+            ActionScope::Service => Role::Service,
+            ActionScope::Bucket | ActionScope::Object => Role::Target,
         };
         Self { action, about, effect: None }
     }

@@ -28,7 +28,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use auth::{
-    Action, Listing, Object, Ownership, Question, Reason, Requester, Rules, Verdict, Writing,
+    AccessQuery, AccessRules, AccessVerdict, Action, ListingArguments, ObjectAccessInfo, Ownership,
+    Requester, VerdictReason, WriteArguments,
 };
 use client::service::CallError;
 use quick_cache::sync::Cache;
@@ -255,8 +256,12 @@ fn refuse_undecided(needs_object: bool) -> Result<(), S3Error> {
     if needs_object { Err(S3Error::access_denied("the rules come to no decision")) } else { Ok(()) }
 }
 
-pub(super) fn object_of(info: &KeyInfo) -> Object<'_> {
-    Object { owner: &info.head.owner.0, acl: info.settings.acl.as_ref(), tags: &info.settings.tags }
+pub(super) fn object_of(info: &KeyInfo) -> ObjectAccessInfo<'_> {
+    ObjectAccessInfo {
+        owner: &info.head.owner.0,
+        acl: info.settings.acl.as_ref(),
+        tags: &info.settings.tags,
+    }
 }
 
 impl RequestContext {
@@ -304,7 +309,7 @@ impl RequestContext {
     pub(crate) fn authorize_service(&self) -> Result<(), S3Error> {
         let mut asks = self.operation.asks.iter().filter(|ask| ask.about == Role::Service);
         asks.try_for_each(|ask| {
-            refuse_undecided(self.ask(ask, None, None, true, &Rules::default())?)
+            refuse_undecided(self.ask(ask, None, None, true, &AccessRules::default())?)
         })
     }
 
@@ -433,7 +438,7 @@ impl RequestContext {
         subject: Subject<'_>,
         info: Arc<BucketInfo>,
         rules: Arc<BucketRules>,
-        object: Option<Object<'_>>,
+        object: Option<ObjectAccessInfo<'_>>,
         is_final: bool,
     ) -> Result<Bucket, S3Error> {
         let owner = info.owner.id.0.as_str();
@@ -461,9 +466,9 @@ impl RequestContext {
     fn judge(
         &self,
         subject: Subject<'_>,
-        object: Option<Object<'_>>,
+        object: Option<ObjectAccessInfo<'_>>,
         is_final: bool,
-        rules: &Rules<'_>,
+        rules: &AccessRules<'_>,
     ) -> Result<bool, S3Error> {
         let mut needs_object = false;
         let told = self.told_settings();
@@ -484,20 +489,22 @@ impl RequestContext {
         &self,
         ask: &Ask,
         subject: Option<Subject<'_>>,
-        object: Option<Object<'_>>,
+        object: Option<ObjectAccessInfo<'_>>,
         is_final: bool,
-        rules: &Rules<'_>,
+        rules: &AccessRules<'_>,
     ) -> Result<bool, S3Error> {
         let requester = self.caller.requester();
         let version_id = subject.and_then(|subject| subject.version_id);
         let object = match requester {
             _ if !ask.is_about_new_object() => object,
-            Requester::User(user) => Some(Object { owner: &user.user_id, ..Object::MISSING }),
-            Requester::Anonymous | Requester::LogDelivery(_) => Some(Object::MISSING),
+            Requester::User(user) => {
+                Some(ObjectAccessInfo { owner: &user.user_id, ..ObjectAccessInfo::MISSING })
+            }
+            Requester::Anonymous | Requester::LogDelivery(_) => Some(ObjectAccessInfo::MISSING),
         };
         let told = self.told_settings();
         let are_settings_known = is_final || self.operation.has(Argument::Tags);
-        let question = Question {
+        let question = AccessQuery {
             requester,
             action: if version_id.is_some() { ask.action.on_version() } else { ask.action },
             bucket: subject.map(|subject| subject.bucket.as_str()),
@@ -506,7 +513,7 @@ impl RequestContext {
             object,
             settings: told.as_deref().or(are_settings_known.then_some(&self.arguments.settings)),
             listing: self.arguments.listing(),
-            writing: Writing {
+            writing: WriteArguments {
                 condition: subject.map(|subject| subject.condition),
                 ..self.writing()
             },
@@ -514,7 +521,7 @@ impl RequestContext {
         };
         let verdict = match auth::authorize(&question, rules) {
             // The bucket has no ACLs, so the header sets none.
-            Verdict::Denied(Reason::NoRule)
+            AccessVerdict::Denied(VerdictReason::NoRule)
                 if ask.is_about_new_object()
                     && ask.action == Action::PutObjectAcl
                     && rules.ownership == Ownership::BucketOwnerEnforced =>
@@ -523,32 +530,34 @@ impl RequestContext {
             }
             // Who may write by the bucket's ACL may also set the ACL and the tags of the new
             // object.
-            Verdict::Denied(Reason::NoRule)
+            AccessVerdict::Denied(VerdictReason::NoRule)
                 if ask.is_about_new_object()
                     && matches!(ask.action, Action::PutObjectAcl | Action::PutObjectTagging) =>
             {
-                let question = Question { action: Action::PutObject, ..question };
-                auth::authorize(&question, &Rules { policy: None, ..*rules })
+                let question = AccessQuery { action: Action::PutObject, ..question };
+                auth::authorize(&question, &AccessRules { policy: None, ..*rules })
             }
             verdict => verdict,
         };
         match verdict {
-            Verdict::Allowed(reason) => {
-                if matches!(reason, Reason::BucketGrant(_) | Reason::ObjectGrant(_)) {
+            AccessVerdict::Allowed(reason) => {
+                if matches!(reason, VerdictReason::BucketGrant(_) | VerdictReason::ObjectGrant(_)) {
                     self.found(|log| log.needed_acl = true);
                 }
                 Ok(false)
             }
             // Nothing can be written to an upload that is not in progress. A repeated Complete gets
             // its first answer again.
-            Verdict::NeedsObject if ask.action == Action::PutObject && self.is_upload_missing() => {
+            AccessVerdict::NeedsObject
+                if ask.action == Action::PutObject && self.is_upload_missing() =>
+            {
                 Ok(false)
             }
-            Verdict::NeedsObject => Ok(true),
-            Verdict::Denied(Reason::OnlyBucketOwner(_)) => {
+            AccessVerdict::NeedsObject => Ok(true),
+            AccessVerdict::Denied(VerdictReason::OnlyBucketOwner(_)) => {
                 Err(S3Error::method_not_allowed(self.parts.method.as_str(), "BUCKETPOLICY"))
             }
-            verdict @ Verdict::Denied(_) => {
+            verdict @ AccessVerdict::Denied(_) => {
                 Err(S3Error::access_denied(auth::explain(&question, rules, verdict)))
             }
         }
@@ -557,7 +566,7 @@ impl RequestContext {
     /// Whether the caller may learn that an object does not exist. To others it must look like one
     /// that they may not read.
     fn may_learn_absence(&self, subject: Subject<'_>, owner: &str, rules: &BucketRules) -> bool {
-        let question = Question {
+        let question = AccessQuery {
             requester: self.caller.requester(),
             action: Action::ListBucket,
             bucket: Some(subject.bucket.as_str()),
@@ -565,8 +574,8 @@ impl RequestContext {
             version_id: None,
             object: None,
             settings: Some(&self.arguments.settings),
-            listing: Listing::default(),
-            writing: Writing::default(),
+            listing: ListingArguments::default(),
+            writing: WriteArguments::default(),
             conditions: self.conditions(),
         };
         auth::may_learn_absence(&question, &rules.of_owner(owner))
@@ -606,7 +615,7 @@ impl RequestContext {
         bucket: &Bucket,
         found: Option<&KeyInfo>,
     ) -> Result<(), S3Error> {
-        let object = found.map_or(Object::MISSING, object_of);
+        let object = found.map_or(ObjectAccessInfo::MISSING, object_of);
         let rules = bucket.rules.of_owner(&bucket.info.owner.id.0);
         refuse_undecided(self.ask(&Ask::of(action), Some(subject), Some(object), true, &rules)?)
     }
@@ -621,7 +630,7 @@ impl RequestContext {
         &self,
         subject: Subject<'_>,
         bucket: &Bucket,
-        object: Object<'_>,
+        object: ObjectAccessInfo<'_>,
     ) -> Result<(), S3Error> {
         let rules = bucket.rules.of_owner(&bucket.info.owner.id.0);
         refuse_undecided(self.judge(subject, Some(object), true, &rules)?)
@@ -647,7 +656,11 @@ impl RequestContext {
                 Err(CallError::Rejected(Rejection::NoSuchUpload)) => String::new(),
                 Err(error) => return Err(error.into()),
             };
-            self.permit_object(subject, &bucket, Object { owner: &owner, ..Object::MISSING })?;
+            self.permit_object(
+                subject,
+                &bucket,
+                ObjectAccessInfo { owner: &owner, ..ObjectAccessInfo::MISSING },
+            )?;
         } else {
             let version = version_name(subject.version_id, &bucket.info.settings)?;
             let request = LookupKey { bucket: reference, key, layout_from: None, version };
@@ -662,7 +675,7 @@ impl RequestContext {
                 Err(CallError::Rejected(
                     Rejection::NoSuchKey | Rejection::NoSuchVersion | Rejection::IsDeleteMarker(_),
                 )) => {
-                    self.permit_object(subject, &bucket, Object::MISSING)?;
+                    self.permit_object(subject, &bucket, ObjectAccessInfo::MISSING)?;
                     bucket.judged = Some(JudgedObject { version: Judged::ABSENT, etag: None });
                 }
                 Err(error) => return Err(error.into()),

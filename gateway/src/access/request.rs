@@ -6,7 +6,10 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use auth::{Action, Conditions, Identity, LoggedBucket, Payload, Signature, Writing};
+use auth::{
+    Action, LoggedBucket, PayloadMode, RequestProperties, SignatureInfo, UserIdentity,
+    WriteArguments,
+};
 use client::http::Sender;
 use client::http::tls::TlsSession;
 use http::header::{CONTENT_TYPE, REFERER, USER_AGENT};
@@ -99,7 +102,7 @@ pub(crate) struct Findings {
     /// The key of a form.
     pub(crate) form_key: Option<KeyName>,
     /// The user who signed a form, and how.
-    pub(crate) form_user: Option<(Arc<Identity>, Signature)>,
+    pub(crate) form_user: Option<(Arc<UserIdentity>, SignatureInfo)>,
 }
 
 /// What permission depends on and the head of a request does not say. Its handler finds it out.
@@ -250,23 +253,24 @@ impl RequestContext {
     }
 
     /// Returns the facts about the request that policies can refer to.
-    pub(super) fn conditions(&self) -> Conditions<'_> {
+    pub(super) fn conditions(&self) -> RequestProperties<'_> {
         let (signature, payload) = (self.caller.signature(), self.caller.payload());
-        Conditions {
+        RequestProperties {
             address: self.connection.address,
             time_ms: self.received_ms,
             is_secure: self.connection.is_secure,
             signature,
-            payload: (signature.is_some() || *payload != Payload::Unsigned).then(|| payload.text()),
+            payload: (signature.is_some() || *payload != PayloadMode::Unsigned)
+                .then(|| payload.text()),
             referer: self.headers().get(REFERER).map(HeaderValue::as_bytes),
             user_agent: self.headers().get(USER_AGENT).map(HeaderValue::as_bytes),
         }
     }
 
     /// Returns what the request writes, as far as it is known by now.
-    pub(super) fn writing(&self) -> Writing<'_> {
+    pub(super) fn writing(&self) -> WriteArguments<'_> {
         let mut writing =
-            Writing { is_partial: self.operation.is_partial, ..self.arguments.writing() };
+            WriteArguments { is_partial: self.operation.is_partial, ..self.arguments.writing() };
 
         if let Some(Some((class, encryption))) = self.resolved.upload.get() {
             // Most uploads of the default class have named none.

@@ -8,7 +8,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use auth::{Acl, Ownership, Policy, PublicAccessBlock, Rules};
+use auth::{AccessRules, Acl, Ownership, Policy, PublicAccessBlock};
 use bytes::Bytes;
 use client::service::CallError;
 use serde::de::DeserializeOwned;
@@ -91,8 +91,8 @@ impl BucketRules {
 
     /// Returns the rules as the authorizer takes them. `owner` is the canonical id of the bucket's
     /// owner.
-    pub(crate) fn of_owner<'a>(&'a self, owner: &'a str) -> Rules<'a> {
-        Rules {
+    pub(crate) fn of_owner<'a>(&'a self, owner: &'a str) -> AccessRules<'a> {
+        AccessRules {
             owner: Some(owner),
             policy: self.policy.as_ref(),
             acl: self.acl.as_ref(),

@@ -15,7 +15,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use auth::{ChunkDecoder, Payload, PayloadHash, Trailer};
+use auth::{ChunkDecoder, PayloadHash, PayloadMode, Trailer};
 use axum::body::{Body, HttpBody};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::BoxStream;
@@ -182,13 +182,13 @@ impl RequestBody {
 
 /// Returns the SHA-256 that the signature states for a plain body. The code that reads the body
 /// must check it.
-pub(crate) fn signed_hash(payload: &Payload) -> Option<&PayloadHash> {
+pub(crate) fn signed_hash(payload: &PayloadMode) -> Option<&PayloadHash> {
     match payload {
-        Payload::Signed(hash) => Some(hash),
-        Payload::Unsigned
-        | Payload::StreamingSigned
-        | Payload::StreamingSignedTrailer
-        | Payload::StreamingUnsignedTrailer => None,
+        PayloadMode::Signed(hash) => Some(hash),
+        PayloadMode::Unsigned
+        | PayloadMode::StreamingSigned
+        | PayloadMode::StreamingSignedTrailer
+        | PayloadMode::StreamingUnsignedTrailer => None,
     }
 }
 

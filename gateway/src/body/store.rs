@@ -17,7 +17,7 @@
 //!
 //! Not here: committing the blocks (PutObject, UploadPart), CRCs of chunks (client).
 
-use auth::Payload;
+use auth::PayloadMode;
 use bytes::{BufMut, Bytes, BytesMut};
 use client::key_reader::READ_AHEAD_BYTES;
 use client::key_writer::{BODY_MEMORY_MIN, KeySink, WrittenBlocks, body_memory};
@@ -337,7 +337,7 @@ pub(crate) async fn store_copy(
 /// Compares everything that the request claims about its body with the body, which must have been
 /// read to its end.
 fn check_claims(
-    payload: &Payload,
+    payload: &PayloadMode,
     claims: &Claims,
     values: &DigestValues,
     body: &RequestBody,

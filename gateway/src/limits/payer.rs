@@ -13,7 +13,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 
-use auth::Scheme;
+use auth::SignatureScheme;
 use client::http::network_of;
 
 /// Number of groups in an account. It is fixed, so that many links or addresses cannot make a
@@ -31,11 +31,16 @@ pub(crate) struct Payer {
 
 impl Payer {
     /// Returns the payer of a request for `path` that `user` signed and that came from `address`.
-    pub(crate) fn signed(user: &str, scheme: Scheme, path: &str, address: Option<IpAddr>) -> Self {
-        if matches!(scheme, Scheme::QueryV4 | Scheme::QueryV2) {
+    pub(crate) fn signed(
+        user: &str,
+        scheme: SignatureScheme,
+        path: &str,
+        address: Option<IpAddr>,
+    ) -> Self {
+        if matches!(scheme, SignatureScheme::QueryV4 | SignatureScheme::QueryV2) {
             // A signature is valid for every spelling of its path.
             Self::in_group(user, percent_encoding::percent_decode_str(path).collect::<Vec<u8>>())
-        } else if matches!(scheme, Scheme::FormV4 | Scheme::FormV2) {
+        } else if matches!(scheme, SignatureScheme::FormV4 | SignatureScheme::FormV2) {
             Self::in_group(user, address.map(network_of))
         } else {
             Self::user(user)

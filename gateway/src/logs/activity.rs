@@ -21,7 +21,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use auth::Identity;
+use auth::UserIdentity;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use wire::clock::UnixMs;
@@ -46,7 +46,7 @@ pub(crate) struct About {
     pub(crate) bucket: Option<String>,
     pub(crate) key: Option<KeyName>,
     /// The user who signed it.
-    pub(crate) user: Option<Arc<Identity>>,
+    pub(crate) user: Option<Arc<UserIdentity>>,
 }
 
 /// A request and its answer.
@@ -78,7 +78,7 @@ impl Answered {
             + self.denial.as_ref().map_or(0, |denial| denial.why.len())
     }
 
-    fn user(&self) -> Option<&Arc<Identity>> {
+    fn user(&self) -> Option<&Arc<UserIdentity>> {
         self.denial.as_ref().and_then(|denial| denial.user.as_ref()).or(self.about.user.as_ref())
     }
 
@@ -328,8 +328,8 @@ mod tests {
         }
     }
 
-    fn user() -> Arc<Identity> {
-        Arc::new(Identity {
+    fn user() -> Arc<UserIdentity> {
+        Arc::new(UserIdentity {
             access_key: "AK".to_owned(),
             user_id: "id".to_owned(),
             display_name: "ci".to_owned(),
@@ -341,7 +341,7 @@ mod tests {
     fn strangers_push_out_only_strangers() {
         let memory = Memory::new(0);
         let user = user();
-        let add = |number: u64, user: Option<&Arc<Identity>>, length: usize| {
+        let add = |number: u64, user: Option<&Arc<UserIdentity>>, length: usize| {
             let denial = Some(Denial { user: user.cloned(), why: "x".repeat(length) });
             memory.add(Answered { denial, ..answered(number) });
         };

@@ -69,7 +69,7 @@ async fn authenticate_form(context: &RequestContext, fields: &Fields) -> Result<
     let presented = auth::parse_form(|name| fields.get(name), gateway.keys.settings())?;
     let policy = match (fields.get("policy"), &presented) {
         (Some(policy), _) => policy.to_owned(),
-        (None, auth::Presented::Anonymous(_)) => String::new(),
+        (None, auth::UnverifiedSignature::Anonymous(_)) => String::new(),
         (None, _) => return Err(auth::AuthError::FormIncomplete { field: "Policy" }.into()),
     };
     let signed = Arc::new(SignedPolicy { presented, policy });

@@ -15,7 +15,7 @@
 //! Not here: values that no rule can refer to, such as ranges and checksums (their handlers read
 //! them), and values in a body (see `RequestContext::sets`).
 
-use auth::{Listing, Writing};
+use auth::{ListingArguments, WriteArguments};
 use http::HeaderMap;
 use wire::clock::UnixMs;
 use wire::ids::WriteId;
@@ -169,8 +169,8 @@ impl Arguments {
     }
 
     /// Returns the arguments of a listing as the authorizer takes them.
-    pub(crate) fn listing(&self) -> Listing<'_> {
-        Listing {
+    pub(crate) fn listing(&self) -> ListingArguments<'_> {
+        ListingArguments {
             prefix: self.prefix.as_deref(),
             delimiter: self.delimiter.as_deref(),
             max_keys: self.max_keys,
@@ -178,8 +178,8 @@ impl Arguments {
     }
 
     /// Returns the arguments of a write as the authorizer takes them.
-    pub(crate) fn writing(&self) -> Writing<'_> {
-        Writing {
+    pub(crate) fn writing(&self) -> WriteArguments<'_> {
+        WriteArguments {
             is_partial: false,
             condition: Some(&self.condition),
             canned_acl: self.acl.as_ref().and_then(Draft::canned_name),

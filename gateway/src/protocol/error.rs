@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use auth::redact::{self, REDACTED};
-use auth::{AuthError, Identity, PolicyError};
+use auth::{AuthError, PolicyError, UserIdentity};
 use client::http::Throttled;
 use client::service::CallError;
 use http::StatusCode;
@@ -46,7 +46,7 @@ pub(crate) struct S3Error {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Denial {
     /// The user who signed it.
-    pub(crate) user: Option<Arc<Identity>>,
+    pub(crate) user: Option<Arc<UserIdentity>>,
     /// The rule or fact that decided, in a sentence.
     pub(crate) why: String,
 }
@@ -164,7 +164,7 @@ impl S3Error {
 
     /// Adds the user to what operators can learn about a refusal. Leaves other errors as they are.
     #[must_use]
-    pub(crate) fn refusing(mut self, user: Option<&Arc<Identity>>) -> Self {
+    pub(crate) fn refusing(mut self, user: Option<&Arc<UserIdentity>>) -> Self {
         if self.status == StatusCode::FORBIDDEN {
             let mut denial = self.take_denial();
             denial.user = denial.user.or_else(|| user.cloned());

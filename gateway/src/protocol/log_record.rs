@@ -13,7 +13,7 @@
 use std::fmt::Display;
 use std::net::IpAddr;
 
-use auth::{Scheme, redact};
+use auth::{SignatureScheme, redact};
 use client::http::tls::TlsSession;
 use http::{HeaderValue, StatusCode};
 use jiff::Timestamp;
@@ -62,7 +62,7 @@ pub(crate) struct Record {
     /// The version that the request names.
     pub(crate) version_id: Option<String>,
     /// How the request was signed.
-    pub(crate) scheme: Option<Scheme>,
+    pub(crate) scheme: Option<SignatureScheme>,
     pub(crate) tls: Option<TlsSession>,
     /// The `Host` header.
     pub(crate) host: Option<HeaderValue>,
@@ -117,13 +117,17 @@ impl Record {
         };
         let head = self.head.as_ref();
         let signature = self.scheme.map(|scheme| match scheme {
-            Scheme::HeaderV4 | Scheme::QueryV4 | Scheme::FormV4 => "SigV4",
-            Scheme::HeaderV2 | Scheme::QueryV2 | Scheme::FormV2 => "SigV2",
+            SignatureScheme::HeaderV4 | SignatureScheme::QueryV4 | SignatureScheme::FormV4 => {
+                "SigV4"
+            }
+            SignatureScheme::HeaderV2 | SignatureScheme::QueryV2 | SignatureScheme::FormV2 => {
+                "SigV2"
+            }
         });
         let authentication = self.scheme.and_then(|scheme| match scheme {
-            Scheme::HeaderV4 | Scheme::HeaderV2 => Some("AuthHeader"),
-            Scheme::QueryV4 | Scheme::QueryV2 => Some("QueryString"),
-            Scheme::FormV4 | Scheme::FormV2 => None,
+            SignatureScheme::HeaderV4 | SignatureScheme::HeaderV2 => Some("AuthHeader"),
+            SignatureScheme::QueryV4 | SignatureScheme::QueryV2 => Some("QueryString"),
+            SignatureScheme::FormV4 | SignatureScheme::FormV2 => None,
         });
         let fields = [
             bare(&self.owner),
@@ -209,7 +213,7 @@ mod tests {
             error: None,
             size: Some(10),
             version_id: None,
-            scheme: Some(Scheme::HeaderV4),
+            scheme: Some(SignatureScheme::HeaderV4),
             tls: Some(TlsSession { version: "TLSv1.2", cipher: "ECDHE-RSA-AES128-GCM-SHA256" }),
             host: Some(HeaderValue::from_static("shop.localhost:9000")),
             needed_acl: true,

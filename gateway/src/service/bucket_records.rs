@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use auth::Signature;
+use auth::SignatureInfo;
 use axum::body::Body;
 use http::header::{HOST, REFERER, USER_AGENT};
 use wire::om::BucketInfo;
@@ -53,7 +53,7 @@ pub(super) fn collect(
     let requester =
         identity.as_ref().or(context.caller.identity()).map(|user| user.user_id.clone());
     let scheme =
-        signature.or(context.caller.signature()).map(|signature: Signature| signature.scheme);
+        signature.or(context.caller.signature()).map(|signature: SignatureInfo| signature.scheme);
     let header = |name| context.parts.headers.get(name).cloned();
     let uri = context.parts.uri.path_and_query().map_or("/", |path| path.as_str());
     let key = findings

@@ -9,7 +9,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use auth::Payload;
+use auth::PayloadMode;
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use http::Version;
 use http::header::HOST;
@@ -85,7 +85,7 @@ impl FromRequestParts<Arc<Gateway>> for Authenticated {
             Ok((routes::find(&parts.method, Scope::of(&target), &query, headers)?, merged_headers))
         });
         let caller = if found.as_ref().is_ok_and(|(route, _)| route.is_before_authentication) {
-            Caller::Anonymous(Payload::Unsigned)
+            Caller::Anonymous(PayloadMode::Unsigned)
         } else {
             let signed = Signed::Head(parts, &target);
             authenticate(gateway, connection.sender, signed, received_ms).await?

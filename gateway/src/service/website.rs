@@ -17,7 +17,7 @@
 
 use std::sync::Arc;
 
-use auth::{Action, Payload};
+use auth::{Action, PayloadMode};
 use axum::Router;
 use axum::extract::FromRequestParts;
 use axum::routing::any;
@@ -85,7 +85,7 @@ impl<S: Sync> FromRequestParts<S> for Visitor {
         exchange.progress().about.key = key.clone();
         let target = Target { bucket: Some(bucket), key, is_virtual_host: true };
 
-        let caller = Caller::Anonymous(Payload::Unsigned);
+        let caller = Caller::Anonymous(PayloadMode::Unsigned);
         let (gateway, connection) = (exchange.gateway.clone(), exchange.connection.clone());
         connection.charge(&caller, path)?;
 
@@ -175,7 +175,7 @@ async fn read(
     has_body: bool,
     instead: fn(&KeyInfo) -> Option<Response>,
 ) -> Outcome {
-    let caller = Caller::Anonymous(Payload::Unsigned);
+    let caller = Caller::Anonymous(PayloadMode::Unsigned);
     let request = context.for_key(caller, KeyName::new(key)?, headers);
     get::read(&request, has_body, instead).await
 }

@@ -4,7 +4,7 @@
 
 /// The kind of resource that an action is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Scope {
+pub enum ActionScope {
     /// The service as a whole.
     Service,
     /// A bucket.
@@ -37,9 +37,9 @@ macro_rules! actions {
             }
 
             /// Returns the kind of resource that the action is about.
-            pub const fn scope(self) -> Scope {
+            pub const fn scope(self) -> ActionScope {
                 match self {
-                    $($(Action::$action => Scope::$scope,)*)*
+                    $($(Action::$action => ActionScope::$scope,)*)*
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! Decides whether a requester may perform an action on a resource.
 //!
-//! [`authorize`] is a pure function of a [`Question`], which describes the request, and the
-//! [`Rules`] of the bucket. Any user may create buckets and list their own. For all else the rules
+//! [`authorize`] is a pure function of a [`AccessQuery`], which describes the request, and the
+//! [`AccessRules`] of the bucket. Any user may create buckets and list their own. For all else the rules
 //! count in this order, as on AWS:
 //!
 //! 1. A statement of the bucket's policy that denies the request. It counts for the bucket's owner,
@@ -20,7 +20,7 @@
 //! matter of the bucket's owner.
 //!
 //! The gateway asks before it has looked the object up. If the answer depends on the object, it is
-//! [`Verdict::NeedsObject`], and the gateway asks again with the object.
+//! [`AccessVerdict::NeedsObject`], and the gateway asks again with the object.
 //!
 //! Invariants:
 //! * What no rule allows is denied. So is a question that lacks the resource of its action.
@@ -35,14 +35,14 @@
 //! `policy`), the decision in words (see `explain`).
 
 use crate::acl::{Ownership, PublicAccessBlock};
-use crate::action::{Action, Scope};
+use crate::action::{Action, ActionScope};
 use crate::policy::{Effect, Policy, PolicyContext, PolicyMatch};
-use crate::question::{Listing, Question, Requester};
+use crate::question::{AccessQuery, ListingArguments, Requester};
 use wire::om::{Acl, Grantee, Permission};
 
 /// The rules of a bucket. The default is for actions on the service as a whole.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Rules<'a> {
+pub struct AccessRules<'a> {
     /// The canonical user id of the bucket's owner. None for the service as a whole.
     pub owner: Option<&'a str>,
     /// The bucket's policy.
@@ -59,11 +59,11 @@ pub struct Rules<'a> {
 
 /// The answer to a question.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum AccessVerdict {
     /// The requester may do it.
-    Allowed(Reason),
+    Allowed(VerdictReason),
     /// The requester may not do it.
-    Denied(Reason),
+    Denied(VerdictReason),
     /// The answer depends on what the question does not say yet: the object's owner, ACL or tags,
     /// or the tags, retention or legal hold that the request sets, or the multipart upload that it
     /// continues.
@@ -72,7 +72,7 @@ pub enum Verdict {
 
 /// The rule that decided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub enum VerdictReason {
     /// Every user may do it.
     SignedIn,
     /// The requester owns the bucket.
@@ -107,39 +107,45 @@ pub enum Reason {
 }
 
 /// Decides whether the requester may perform the action.
-pub fn authorize(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
+pub fn authorize(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessVerdict {
     if !question.has_resource() {
-        return Verdict::Denied(Reason::NoResource);
+        return AccessVerdict::Denied(VerdictReason::NoResource);
     }
-    if question.action.scope() == Scope::Service {
+    if question.action.scope() == ActionScope::Service {
         return match question.requester.user_id() {
-            Some(_) => Verdict::Allowed(Reason::SignedIn),
-            None => Verdict::Denied(Reason::NoRule),
+            Some(_) => AccessVerdict::Allowed(VerdictReason::SignedIn),
+            None => AccessVerdict::Denied(VerdictReason::NoRule),
         };
     }
     if rules.has_unknown_rule {
         let is_owner = rules.owner.is_some() && question.requester.user_id() == rules.owner;
         if !is_owner || !is_about_rules(question.action) {
-            return Verdict::Denied(Reason::UnknownRule);
+            return AccessVerdict::Denied(VerdictReason::UnknownRule);
         }
     }
 
     // The request may name a link to the bucket. The policy's resources have the name of the bucket
     // itself.
     let question =
-        &Question { bucket: rules.policy.map(Policy::bucket).or(question.bucket), ..*question };
+        &AccessQuery { bucket: rules.policy.map(Policy::bucket).or(question.bucket), ..*question };
 
     // Policies of the user, of its groups and of its session belong here. They can deny as a bucket
     // policy does, and a session can do no more than its policy allows.
     let verdict = find_permission(question, rules);
     let Some(policy) = rules.policy else { return verdict };
-    if verdict == Verdict::Allowed(Reason::BucketOwner) && is_about_policy(question.action) {
+    if verdict == AccessVerdict::Allowed(VerdictReason::BucketOwner)
+        && is_about_policy(question.action)
+    {
         return verdict;
     }
     match policy.find(Effect::Deny, &PolicyContext { question, owner: rules.owner }) {
-        PolicyMatch::Statement(position) => Verdict::Denied(Reason::Statement(position)),
-        PolicyMatch::TooCostly => Verdict::Denied(Reason::TooCostly),
-        PolicyMatch::Unknown if !matches!(verdict, Verdict::Denied(_)) => Verdict::NeedsObject,
+        PolicyMatch::Statement(position) => {
+            AccessVerdict::Denied(VerdictReason::Statement(position))
+        }
+        PolicyMatch::TooCostly => AccessVerdict::Denied(VerdictReason::TooCostly),
+        PolicyMatch::Unknown if !matches!(verdict, AccessVerdict::Denied(_)) => {
+            AccessVerdict::NeedsObject
+        }
         PolicyMatch::Unknown | PolicyMatch::Nothing => verdict,
     }
 }
@@ -147,21 +153,26 @@ pub fn authorize(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
 /// Returns whether the requester may learn that an object does not exist. To others a missing
 /// object must look like one that they may not read. This is the permission to list the bucket with
 /// the key as prefix.
-pub fn may_learn_absence(question: &Question<'_>, rules: &Rules<'_>) -> bool {
-    let listing = Listing { prefix: question.key, ..Listing::default() };
-    let question =
-        Question { action: Action::ListBucket, key: None, version_id: None, listing, ..*question };
-    matches!(authorize(&question, rules), Verdict::Allowed(_))
+pub fn may_learn_absence(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> bool {
+    let listing = ListingArguments { prefix: question.key, ..ListingArguments::default() };
+    let question = AccessQuery {
+        action: Action::ListBucket,
+        key: None,
+        version_id: None,
+        listing,
+        ..*question
+    };
+    matches!(authorize(&question, rules), AccessVerdict::Allowed(_))
 }
 
 /// Finds a rule that allows the action.
-fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
+fn find_permission(question: &AccessQuery<'_>, rules: &AccessRules<'_>) -> AccessVerdict {
     // The target may have been deleted, and created by somebody else, since the gateway compared
     // the owners.
     if let Requester::LogDelivery(source) = question.requester
         && Some(source.owner.as_str()) != rules.owner
     {
-        return Verdict::Denied(Reason::NoRule);
+        return AccessVerdict::Denied(VerdictReason::NoRule);
     }
     let user_id = question.requester.user_id();
     let is_user = |id: Option<&str>| user_id.is_some() && user_id == id;
@@ -171,34 +182,38 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
     // Who decides about the resource, apart from the policy's right to deny.
     let other_owner = match question.object {
         _ if !object_owner_decides => None,
-        None => return Verdict::NeedsObject,
+        None => return AccessVerdict::NeedsObject,
         Some(object) => {
             Some(object.owner).filter(|owner| !owner.is_empty() && Some(*owner) != rules.owner)
         }
     };
     if is_user(other_owner.or(rules.owner)) {
-        let reason = if other_owner.is_some() { Reason::ObjectOwner } else { Reason::BucketOwner };
-        return Verdict::Allowed(reason);
+        let reason = if other_owner.is_some() {
+            VerdictReason::ObjectOwner
+        } else {
+            VerdictReason::BucketOwner
+        };
+        return AccessVerdict::Allowed(reason);
     }
 
     let mut needs_object = false;
-    let mut refusal = Reason::NoRule;
+    let mut refusal = VerdictReason::NoRule;
     if let (Some(policy), None) = (rules.policy, other_owner) {
         let is_restricted = rules.block.restrict_public_buckets
             && policy.is_public()
             && question.requester.service().is_none();
         match policy.find(Effect::Allow, &PolicyContext { question, owner: rules.owner }) {
             PolicyMatch::Statement(position) if is_about_policy(question.action) => {
-                return Verdict::Denied(Reason::OnlyBucketOwner(position));
+                return AccessVerdict::Denied(VerdictReason::OnlyBucketOwner(position));
             }
             PolicyMatch::Statement(position) if is_restricted => {
-                refusal = Reason::PublicPolicyRestricted(position)
+                refusal = VerdictReason::PublicPolicyRestricted(position)
             }
             PolicyMatch::Statement(position) => {
-                return Verdict::Allowed(Reason::Statement(position));
+                return AccessVerdict::Allowed(VerdictReason::Statement(position));
             }
             PolicyMatch::Unknown => needs_object = !is_restricted,
-            PolicyMatch::TooCostly => return Verdict::Denied(Reason::TooCostly),
+            PolicyMatch::TooCostly => return AccessVerdict::Denied(VerdictReason::TooCostly),
             PolicyMatch::Nothing => {}
         }
     }
@@ -206,7 +221,7 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
     if matches!(question.action, Action::AbortMultipartUpload | Action::ListMultipartUploadParts) {
         match question.object {
             Some(upload) if is_user(Some(upload.owner)) => {
-                return Verdict::Allowed(Reason::Uploader);
+                return AccessVerdict::Allowed(VerdictReason::Uploader);
             }
             Some(_) => {}
             None => needs_object |= user_id.is_some(),
@@ -229,10 +244,10 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
         match (grant, question.object) {
             (None, _) => {}
             (Some((acl, position)), _) if rules.block.ignore_public_acls && acl.is_public() => {
-                refusal = Reason::PublicAclIgnored(position);
+                refusal = VerdictReason::PublicAclIgnored(position);
             }
             (Some((_, position)), _) if object_owner_decides => {
-                return Verdict::Allowed(Reason::ObjectGrant(position));
+                return AccessVerdict::Allowed(VerdictReason::ObjectGrant(position));
             }
             // Who may write to a bucket can delete only their own objects.
             (Some(_), None) if question.action == Action::DeleteObject => needs_object = true,
@@ -240,10 +255,12 @@ fn find_permission(question: &Question<'_>, rules: &Rules<'_>) -> Verdict {
                 if question.action == Action::DeleteObject
                     && !object.owner.is_empty()
                     && !is_user(Some(object.owner)) => {}
-            (Some((_, position)), _) => return Verdict::Allowed(Reason::BucketGrant(position)),
+            (Some((_, position)), _) => {
+                return AccessVerdict::Allowed(VerdictReason::BucketGrant(position));
+            }
         }
     }
-    if needs_object { Verdict::NeedsObject } else { Verdict::Denied(refusal) }
+    if needs_object { AccessVerdict::NeedsObject } else { AccessVerdict::Denied(refusal) }
 }
 
 const fn is_about_policy(action: Action) -> bool {
@@ -302,8 +319,8 @@ const fn permission_for(action: Action) -> Option<Permission> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::identity::Identity;
-    use crate::question::{Conditions, LoggedBucket, Object, Writing};
+    use crate::identity::UserIdentity;
+    use crate::question::{LoggedBucket, ObjectAccessInfo, RequestProperties, WriteArguments};
     use wire::om::KeySettings;
 
     const EVERYBODY_MAY_DO_ALL: &str = r#"{"Statement":{"Effect":"Allow","Principal":"*",
@@ -325,21 +342,21 @@ mod tests {
         Grantee::User(id.to_owned())
     }
 
-    fn object<'a>(owner: &'a str, acl: Option<&'a Acl>) -> Option<Object<'a>> {
-        Some(Object { owner, acl, tags: &[] })
+    fn object<'a>(owner: &'a str, acl: Option<&'a Acl>) -> Option<ObjectAccessInfo<'a>> {
+        Some(ObjectAccessInfo { owner, acl, tags: &[] })
     }
 
     /// Asks for a user, or for an anonymous requester if the id is empty.
     fn ask(
         user_id: &str,
         action: Action,
-        object: Option<Object<'_>>,
-        rules: &Rules<'_>,
-    ) -> Verdict {
+        object: Option<ObjectAccessInfo<'_>>,
+        rules: &AccessRules<'_>,
+    ) -> AccessVerdict {
         let resource = match action.scope() {
-            Scope::Service => (None, None),
-            Scope::Bucket => (Some("bucket"), None),
-            Scope::Object => (Some("bucket"), Some("key")),
+            ActionScope::Service => (None, None),
+            ActionScope::Bucket => (Some("bucket"), None),
+            ActionScope::Object => (Some("bucket"), Some("key")),
         };
         ask_about(user_id, action, resource, object, rules)
     }
@@ -348,17 +365,17 @@ mod tests {
         user_id: &str,
         action: Action,
         (bucket, key): (Option<&str>, Option<&str>),
-        object: Option<Object<'_>>,
-        rules: &Rules<'_>,
-    ) -> Verdict {
-        let identity = Identity {
+        object: Option<ObjectAccessInfo<'_>>,
+        rules: &AccessRules<'_>,
+    ) -> AccessVerdict {
+        let identity = UserIdentity {
             access_key: "AK".to_owned(),
             user_id: user_id.to_owned(),
             display_name: "main".to_owned(),
             email: None,
         };
 
-        let question = Question {
+        let question = AccessQuery {
             requester: if user_id.is_empty() {
                 Requester::Anonymous
             } else {
@@ -370,22 +387,22 @@ mod tests {
             version_id: None,
             object,
             settings: Some(&KeySettings::default()),
-            listing: Listing::default(),
-            writing: Writing::default(),
-            conditions: Conditions::default(),
+            listing: ListingArguments::default(),
+            writing: WriteArguments::default(),
+            conditions: RequestProperties::default(),
         };
         authorize(&question, rules)
     }
 
-    fn is_allowed(verdict: Verdict) -> bool {
-        matches!(verdict, Verdict::Allowed(_))
+    fn is_allowed(verdict: AccessVerdict) -> bool {
+        matches!(verdict, AccessVerdict::Allowed(_))
     }
 
     #[test]
     fn without_rules_the_owner_may_do_everything_and_strangers_nothing() {
-        let rules = Rules { owner: Some("main"), ..Rules::default() };
+        let rules = AccessRules { owner: Some("main"), ..AccessRules::default() };
         for &action in Action::ALL {
-            let is_open = action.scope() == Scope::Service;
+            let is_open = action.scope() == ActionScope::Service;
             let upload = object("main", None);
             assert!(is_allowed(ask("main", action, None, &rules)), "{}", action.name());
             assert_eq!(
@@ -396,7 +413,7 @@ mod tests {
             );
             assert_eq!(
                 ask("", action, None, &rules),
-                Verdict::Denied(Reason::NoRule),
+                AccessVerdict::Denied(VerdictReason::NoRule),
                 "{}",
                 action.name()
             );
@@ -405,14 +422,14 @@ mod tests {
 
     #[test]
     fn a_question_without_its_resource_is_denied() {
-        let rules = Rules { owner: Some("main"), ..Rules::default() };
+        let rules = AccessRules { owner: Some("main"), ..AccessRules::default() };
         for &action in Action::ALL {
             let allowed = |resource| is_allowed(ask_about("main", action, resource, None, &rules));
             let scope = action.scope();
-            assert_eq!(allowed((None, None)), scope == Scope::Service, "{}", action.name());
+            assert_eq!(allowed((None, None)), scope == ActionScope::Service, "{}", action.name());
             assert_eq!(
                 allowed((Some("bucket"), None)),
-                scope != Scope::Object,
+                scope != ActionScope::Object,
                 "{}",
                 action.name()
             );
@@ -421,50 +438,55 @@ mod tests {
 
     #[test]
     fn nobody_owns_what_has_no_owner() {
-        let identity = Identity {
+        let identity = UserIdentity {
             access_key: "AK".to_owned(),
             user_id: String::new(),
             display_name: String::new(),
             email: None,
         };
         assert_eq!(Requester::User(&identity).user_id(), None);
-        let rules =
-            Rules { owner: Some(""), ownership: Ownership::ObjectWriter, ..Rules::default() };
-        let verdict = ask("", Action::GetObject, Some(Object::MISSING), &rules);
-        assert_eq!(verdict, Verdict::Denied(Reason::NoRule));
+        let rules = AccessRules {
+            owner: Some(""),
+            ownership: Ownership::ObjectWriter,
+            ..AccessRules::default()
+        };
+        let verdict = ask("", Action::GetObject, Some(ObjectAccessInfo::MISSING), &rules);
+        assert_eq!(verdict, AccessVerdict::Denied(VerdictReason::NoRule));
     }
 
     #[test]
     fn a_denial_counts_for_the_owner_except_for_the_policy_itself() {
         let policy = policy(NOBODY_MAY_DO_ANYTHING);
-        let rules = Rules { owner: Some("main"), policy: Some(&policy), ..Rules::default() };
+        let rules =
+            AccessRules { owner: Some("main"), policy: Some(&policy), ..AccessRules::default() };
         for &action in Action::ALL {
-            let is_open = action.scope() == Scope::Service || is_about_policy(action);
+            let is_open = action.scope() == ActionScope::Service || is_about_policy(action);
             assert_eq!(is_allowed(ask("main", action, None, &rules)), is_open, "{}", action.name());
         }
-        let denied = Verdict::Denied(Reason::Statement(0));
+        let denied = AccessVerdict::Denied(VerdictReason::Statement(0));
         assert_eq!(ask("alt", Action::GetBucketPolicy, None, &rules), denied);
     }
 
     #[test]
     fn a_policy_allows_others_unless_public_policies_are_restricted() {
         let policy = policy(EVERYBODY_MAY_DO_ALL);
-        let open = Rules { owner: Some("main"), policy: Some(&policy), ..Rules::default() };
+        let open =
+            AccessRules { owner: Some("main"), policy: Some(&policy), ..AccessRules::default() };
         let block =
             PublicAccessBlock { restrict_public_buckets: true, ..PublicAccessBlock::default() };
-        let restricted = Rules { block, ..open };
+        let restricted = AccessRules { block, ..open };
 
-        for &action in Action::ALL.iter().filter(|action| action.scope() != Scope::Service) {
+        for &action in Action::ALL.iter().filter(|action| action.scope() != ActionScope::Service) {
             for user in ["alt", ""] {
                 let (allowed, refused) = match is_about_policy(action) {
-                    true => [Verdict::Denied(Reason::OnlyBucketOwner(0)); 2].into(),
+                    true => [AccessVerdict::Denied(VerdictReason::OnlyBucketOwner(0)); 2].into(),
                     false => (
-                        Verdict::Allowed(Reason::Statement(0)),
-                        Verdict::Denied(Reason::PublicPolicyRestricted(0)),
+                        AccessVerdict::Allowed(VerdictReason::Statement(0)),
+                        AccessVerdict::Denied(VerdictReason::PublicPolicyRestricted(0)),
                     ),
                 };
                 assert_eq!(ask(user, action, None, &open), allowed, "{}", action.name());
-                let verdict = ask(user, action, Some(Object::MISSING), &restricted);
+                let verdict = ask(user, action, Some(ObjectAccessInfo::MISSING), &restricted);
                 assert_eq!(verdict, refused, "{}", action.name());
             }
             assert!(is_allowed(ask("main", action, None, &restricted)), "{}", action.name());
@@ -495,27 +517,30 @@ mod tests {
 
         for granted in [P::Read, P::Write, P::ReadAcp, P::WriteAcp, P::FullControl] {
             let acl = acl(&[(user("friend"), granted)]);
-            let of_bucket = Rules {
+            let of_bucket = AccessRules {
                 owner: Some("main"),
                 acl: Some(&acl),
                 ownership: Ownership::ObjectWriter,
-                ..Rules::default()
+                ..AccessRules::default()
             };
-            let of_object = Rules { acl: None, ..of_bucket };
+            let of_object = AccessRules { acl: None, ..of_bucket };
 
-            for &action in Action::ALL.iter().filter(|action| action.scope() != Scope::Service) {
+            for &action in
+                Action::ALL.iter().filter(|action| action.scope() != ActionScope::Service)
+            {
                 let lists = |table: &[(A, P)]| {
                     let listed = table.iter().find(|(listed, _)| *listed == action);
                     listed
                         .is_some_and(|(_, wanted)| granted == *wanted || granted == P::FullControl)
                 };
-                let verdict = ask("friend", action, Some(Object::MISSING), &of_bucket);
+                let verdict = ask("friend", action, Some(ObjectAccessInfo::MISSING), &of_bucket);
                 assert_eq!(is_allowed(verdict), lists(buckets), "{} {granted:?}", action.name());
                 let verdict = ask("friend", action, object("writer", Some(&acl)), &of_object);
                 assert_eq!(is_allowed(verdict), lists(objects), "{} {granted:?}", action.name());
                 // Other users have no grant, and without ACLs none counts.
                 assert!(!is_allowed(ask("alt", action, object("writer", Some(&acl)), &of_bucket)));
-                let enforced = Rules { ownership: Ownership::BucketOwnerEnforced, ..of_bucket };
+                let enforced =
+                    AccessRules { ownership: Ownership::BucketOwnerEnforced, ..of_bucket };
                 assert!(!is_allowed(ask(
                     "friend",
                     action,
@@ -532,17 +557,17 @@ mod tests {
             acl(&[(user("friend"), Permission::Read), (Grantee::AllUsers, Permission::Read)]);
         let private = acl(&[(user("friend"), Permission::Read)]);
         let block = PublicAccessBlock { ignore_public_acls: true, ..PublicAccessBlock::default() };
-        let rules = Rules {
+        let rules = AccessRules {
             owner: Some("main"),
             ownership: Ownership::ObjectWriter,
             block,
-            ..Rules::default()
+            ..AccessRules::default()
         };
 
         for (acl, user, expected) in [
-            (&public, "friend", Verdict::Denied(Reason::PublicAclIgnored(0))),
-            (&public, "", Verdict::Denied(Reason::PublicAclIgnored(1))),
-            (&private, "friend", Verdict::Allowed(Reason::ObjectGrant(0))),
+            (&public, "friend", AccessVerdict::Denied(VerdictReason::PublicAclIgnored(0))),
+            (&public, "", AccessVerdict::Denied(VerdictReason::PublicAclIgnored(1))),
+            (&private, "friend", AccessVerdict::Allowed(VerdictReason::ObjectGrant(0))),
         ] {
             assert_eq!(
                 ask(user, Action::GetObject, object("main", Some(acl)), &rules),
@@ -551,30 +576,31 @@ mod tests {
             );
         }
 
-        let rules = Rules { acl: Some(&public), ..rules };
+        let rules = AccessRules { acl: Some(&public), ..rules };
         let verdict = ask("", Action::ListBucket, None, &rules);
-        assert_eq!(verdict, Verdict::Denied(Reason::PublicAclIgnored(1)));
+        assert_eq!(verdict, AccessVerdict::Denied(VerdictReason::PublicAclIgnored(1)));
     }
 
     #[test]
     fn with_acls_an_object_belongs_to_its_owner() {
         let policy = policy(EVERYBODY_MAY_DO_ALL);
-        let rules = Rules {
+        let rules = AccessRules {
             owner: Some("main"),
             policy: Some(&policy),
             ownership: Ownership::BucketOwnerPreferred,
-            ..Rules::default()
+            ..AccessRules::default()
         };
 
-        for &action in Action::ALL.iter().filter(|action| action.scope() == Scope::Object) {
+        for &action in Action::ALL.iter().filter(|action| action.scope() == ActionScope::Object) {
             let is_of_owner = is_decided_by_object_owner(action);
             let verdict = |user| ask(user, action, object("writer", None), &rules);
-            let owner = if is_of_owner { Reason::ObjectOwner } else { Reason::Statement(0) };
-            assert_eq!(verdict("writer"), Verdict::Allowed(owner), "{}", action.name());
+            let owner =
+                if is_of_owner { VerdictReason::ObjectOwner } else { VerdictReason::Statement(0) };
+            assert_eq!(verdict("writer"), AccessVerdict::Allowed(owner), "{}", action.name());
             assert_eq!(is_allowed(verdict("main")), !is_of_owner, "{}", action.name());
             assert_eq!(is_allowed(verdict("alt")), !is_of_owner, "{}", action.name());
             // The policy speaks for the bucket's owner, also about objects that do not exist.
-            for object in [object("main", None), Some(Object::MISSING)] {
+            for object in [object("main", None), Some(ObjectAccessInfo::MISSING)] {
                 assert!(is_allowed(ask("main", action, object, &rules)), "{}", action.name());
                 assert!(is_allowed(ask("alt", action, object, &rules)), "{}", action.name());
             }
@@ -590,10 +616,10 @@ mod tests {
             ))
         };
         let source = LoggedBucket { name: "shop".to_owned(), owner: "main".to_owned() };
-        let may_write = |key, rules: &Rules<'_>| {
+        let may_write = |key, rules: &AccessRules<'_>| {
             let requester = Requester::LogDelivery(&source);
             let question = crate::policy::testing::question(Action::PutObject);
-            is_allowed(authorize(&Question { requester, key: Some(key), ..question }, rules))
+            is_allowed(authorize(&AccessQuery { requester, key: Some(key), ..question }, rules))
         };
 
         let service = r#"{"Service":"logging.s3.amazonaws.com"}"#;
@@ -608,35 +634,40 @@ mod tests {
             (service, r#"{"Bool":{"aws:PrincipalIsAWSService":"true"}}"#, true),
         ] {
             let policy = statement(principal, condition);
-            let rules = Rules { owner: Some("main"), policy: Some(&policy), ..Rules::default() };
+            let rules = AccessRules {
+                owner: Some("main"),
+                policy: Some(&policy),
+                ..AccessRules::default()
+            };
             assert_eq!(may_write("log/a", &rules), expected, "{principal} {condition}");
             assert!(!may_write("other/a", &rules), "{principal} {condition}");
             assert!(
-                !may_write("log/a", &Rules { owner: Some("alt"), ..rules }),
+                !may_write("log/a", &AccessRules { owner: Some("alt"), ..rules }),
                 "{principal} {condition}"
             );
         }
 
         let grants = acl(&[(Grantee::LogDelivery, Permission::Write)]);
-        let rules = Rules { owner: Some("main"), acl: Some(&grants), ..Rules::default() };
+        let rules =
+            AccessRules { owner: Some("main"), acl: Some(&grants), ..AccessRules::default() };
         assert!(!may_write("a", &rules), "the bucket has no ACLs");
-        assert!(may_write("a", &Rules { ownership: Ownership::ObjectWriter, ..rules }));
+        assert!(may_write("a", &AccessRules { ownership: Ownership::ObjectWriter, ..rules }));
         let others = acl(&[
             (Grantee::AuthenticatedUsers, Permission::Write),
             (user("main"), Permission::Write),
         ]);
         assert!(!may_write(
             "a",
-            &Rules { ownership: Ownership::ObjectWriter, acl: Some(&others), ..rules }
+            &AccessRules { ownership: Ownership::ObjectWriter, acl: Some(&others), ..rules }
         ));
     }
 
     #[test]
     fn the_object_is_asked_for_only_if_it_matters() {
-        let rules = Rules { owner: Some("main"), ..Rules::default() };
-        let with_acls = Rules { ownership: Ownership::ObjectWriter, ..rules };
+        let rules = AccessRules { owner: Some("main"), ..AccessRules::default() };
+        let with_acls = AccessRules { ownership: Ownership::ObjectWriter, ..rules };
         let writable = acl(&[(Grantee::AllUsers, Permission::Write)]);
-        let writable = Rules { acl: Some(&writable), ..with_acls };
+        let writable = AccessRules { acl: Some(&writable), ..with_acls };
 
         let tagged = |effect: &str| {
             policy(&format!(
@@ -646,8 +677,8 @@ mod tests {
             ))
         };
         let (allows, denies) = (tagged("Allow"), tagged("Deny"));
-        let allows = Rules { policy: Some(&allows), ..rules };
-        let denies = Rules { policy: Some(&denies), ..rules };
+        let allows = AccessRules { policy: Some(&allows), ..rules };
+        let denies = AccessRules { policy: Some(&denies), ..rules };
 
         for (user, action, rules, needs_object) in [
             ("main", Action::GetObject, &rules, false),
@@ -667,7 +698,12 @@ mod tests {
             ("alt", Action::GetObject, &denies, false),
         ] {
             let verdict = ask(user, action, None, rules);
-            assert_eq!(verdict == Verdict::NeedsObject, needs_object, "{user} {}", action.name());
+            assert_eq!(
+                verdict == AccessVerdict::NeedsObject,
+                needs_object,
+                "{user} {}",
+                action.name()
+            );
         }
     }
 
@@ -675,7 +711,12 @@ mod tests {
     fn who_may_write_deletes_only_their_own_objects() {
         let acl = acl(&[(Grantee::AllUsers, Permission::Write)]);
         let ownership = Ownership::ObjectWriter;
-        let rules = Rules { owner: Some("main"), acl: Some(&acl), ownership, ..Rules::default() };
+        let rules = AccessRules {
+            owner: Some("main"),
+            acl: Some(&acl),
+            ownership,
+            ..AccessRules::default()
+        };
         for (owner, expected) in [("alt", true), ("main", false), ("", true)] {
             let verdict = ask("alt", Action::DeleteObject, object(owner, None), &rules);
             assert_eq!(is_allowed(verdict), expected, "{owner}");
@@ -690,11 +731,12 @@ mod tests {
             "Resource":"arn:aws:s3:::bucket",
             "Condition":{"StringLike":{"s3:prefix":"public/*"}}}}"#,
         );
-        let rules = Rules { owner: Some("main"), policy: Some(&policy), ..Rules::default() };
+        let rules =
+            AccessRules { owner: Some("main"), policy: Some(&policy), ..AccessRules::default() };
         let question = crate::policy::testing::question(Action::GetObjectVersion);
         for (key, expected) in [("public/a", true), ("private/a", false)] {
             assert_eq!(
-                may_learn_absence(&Question { key: Some(key), ..question }, &rules),
+                may_learn_absence(&AccessQuery { key: Some(key), ..question }, &rules),
                 expected,
                 "{key}"
             );

@@ -34,7 +34,7 @@ use std::fmt;
 
 use crate::error::{AuthError, clip};
 use crate::key::{SigningKey, same_signature};
-use crate::payload::Payload;
+use crate::payload::PayloadMode;
 
 /// Maximum length of a chunk's size line, in bytes. The longest valid one has 16 + 17 + 64.
 pub const CHUNK_LINE_BYTES_MAX: usize = 128;
@@ -173,17 +173,17 @@ pub struct ChunkDecoder {
 impl ChunkDecoder {
     /// Returns the decoder for `payload`, or `None` if the body is plain.
     pub(crate) fn for_payload(
-        payload: &Payload,
+        payload: &PayloadMode,
         signer: Option<ChunkSigner>,
         headers: &HeaderMap,
     ) -> Result<Option<Self>, AuthError> {
         let (signed, has_trailers, mode) = match payload {
-            Payload::Signed(_) | Payload::Unsigned => return Ok(None),
-            Payload::StreamingSigned => (true, false, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"),
-            Payload::StreamingSignedTrailer => {
+            PayloadMode::Signed(_) | PayloadMode::Unsigned => return Ok(None),
+            PayloadMode::StreamingSigned => (true, false, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"),
+            PayloadMode::StreamingSignedTrailer => {
                 (true, true, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER")
             }
-            Payload::StreamingUnsignedTrailer => {
+            PayloadMode::StreamingUnsignedTrailer => {
                 (false, true, "STREAMING-UNSIGNED-PAYLOAD-TRAILER")
             }
         };

@@ -3,12 +3,16 @@
 //!
 //! Not here: the decision (see `authorize`).
 
-use crate::authorize::{Reason, Rules, Verdict};
+use crate::authorize::{AccessRules, AccessVerdict, VerdictReason};
 use crate::error::clip;
-use crate::question::{Question, Requester};
+use crate::question::{AccessQuery, Requester};
 
 /// Explains the answer that `authorize` gave to a question by these rules.
-pub fn explain(question: &Question<'_>, rules: &Rules<'_>, verdict: Verdict) -> String {
+pub fn explain(
+    question: &AccessQuery<'_>,
+    rules: &AccessRules<'_>,
+    verdict: AccessVerdict,
+) -> String {
     let who = question.requester.name();
     let what = match (question.bucket, question.key, question.version_id) {
         (None, _, _) => question.action.name().to_owned(),
@@ -28,50 +32,52 @@ pub fn explain(question: &Question<'_>, rules: &Rules<'_>, verdict: Verdict) -> 
     };
 
     let (reason, verb) = match verdict {
-        Verdict::Allowed(reason) => (reason, "allows"),
-        Verdict::Denied(reason) => (reason, "denies"),
-        Verdict::NeedsObject => {
+        AccessVerdict::Allowed(reason) => (reason, "allows"),
+        AccessVerdict::Denied(reason) => (reason, "denies"),
+        AccessVerdict::NeedsObject => {
             return format!("it depends on the object whether {who} may do {what}");
         }
     };
 
     match reason {
-        Reason::SignedIn => format!("every user may do {what}"),
-        Reason::BucketOwner => format!("{who} owns the bucket and may do {what}"),
-        Reason::ObjectOwner => format!("{who} owns the object and may do {what}"),
-        Reason::Uploader => format!("{who} began the multipart upload and may do {what}"),
-        Reason::Statement(position) => format!("{} {verb} {what} to {who}", statement(position)),
-        Reason::BucketGrant(position) => {
+        VerdictReason::SignedIn => format!("every user may do {what}"),
+        VerdictReason::BucketOwner => format!("{who} owns the bucket and may do {what}"),
+        VerdictReason::ObjectOwner => format!("{who} owns the object and may do {what}"),
+        VerdictReason::Uploader => format!("{who} began the multipart upload and may do {what}"),
+        VerdictReason::Statement(position) => {
+            format!("{} {verb} {what} to {who}", statement(position))
+        }
+        VerdictReason::BucketGrant(position) => {
             format!("grant {} of the bucket's ACL {verb} {what} to {who}", position + 1)
         }
-        Reason::ObjectGrant(position) => {
+        VerdictReason::ObjectGrant(position) => {
             format!("grant {} of the object's ACL {verb} {what} to {who}", position + 1)
         }
-        Reason::PublicPolicyRestricted(position) => format!(
+        VerdictReason::PublicPolicyRestricted(position) => format!(
             "{} would allow {what} to {who}, but the policy is public and the bucket has \
              RestrictPublicBuckets",
             statement(position)
         ),
-        Reason::OnlyBucketOwner(position) => format!(
+        VerdictReason::OnlyBucketOwner(position) => format!(
             "{} would allow {what} to {who}, but only the bucket's owner may read or change the \
              policy",
             statement(position)
         ),
-        Reason::PublicAclIgnored(position) => format!(
+        VerdictReason::PublicAclIgnored(position) => format!(
             "grant {} of the ACL would allow {what} to {who}, but the ACL is public and the \
              bucket has IgnorePublicAcls",
             position + 1
         ),
-        Reason::UnknownRule => format!(
+        VerdictReason::UnknownRule => format!(
             "the bucket has an access rule that is not understood, so {what} is denied to {who} \
              until the owner replaces it"
         ),
-        Reason::TooCostly => format!(
+        VerdictReason::TooCostly => format!(
             "{what} is denied to {who}, because the request's headers or keys are too long to \
              compare with all patterns of the bucket policy"
         ),
-        Reason::NoRule => format!("no rule allows {what} to {who}"),
-        Reason::NoResource => {
+        VerdictReason::NoRule => format!("no rule allows {what} to {who}"),
+        VerdictReason::NoResource => {
             format!("the request does not name what {} is about", question.action.name())
         }
     }
@@ -105,9 +111,10 @@ mod tests {
             "Resource":"arn:aws:s3:::bucket/secret/*"}
         ]}"#;
         let policy = Policy::parse(policy.as_bytes(), "bucket").unwrap();
-        let mut rules = Rules { owner: Some("owner"), policy: Some(&policy), ..Rules::default() };
-        let explanation = |key, action, version_id, rules: &Rules<'_>| {
-            let question = Question {
+        let mut rules =
+            AccessRules { owner: Some("owner"), policy: Some(&policy), ..AccessRules::default() };
+        let explanation = |key, action, version_id, rules: &AccessRules<'_>| {
+            let question = AccessQuery {
                 requester: Requester::Anonymous,
                 bucket: Some("bucket"),
                 key,

@@ -4,11 +4,11 @@
 //! Not here: reading the form and checking its policy (gateway).
 
 use crate::error::AuthError;
-use crate::parse::Presented;
-use crate::payload::Payload;
-use crate::settings::Settings;
-use crate::v2::PresentedV2;
-use crate::v4::PresentedV4;
+use crate::parse::UnverifiedSignature;
+use crate::payload::PayloadMode;
+use crate::settings::SignatureSettings;
+use crate::v2::SignatureV2;
+use crate::v4::SignatureV4;
 
 const V4_FIELDS: [&str; 4] =
     ["X-Amz-Algorithm", "X-Amz-Credential", "X-Amz-Date", "X-Amz-Signature"];
@@ -18,8 +18,8 @@ const V2_FIELDS: [&str; 2] = ["AWSAccessKeyId", "Signature"];
 /// a field, whatever the case of its name.
 pub fn parse_form<'a>(
     field: impl Fn(&str) -> Option<&'a str>,
-    settings: &Settings,
-) -> Result<Presented, AuthError> {
+    settings: &SignatureSettings,
+) -> Result<UnverifiedSignature, AuthError> {
     let needed = |name: &'static str| field(name).ok_or(AuthError::FormIncomplete { field: name });
     let (v4, v2) = (V4_FIELDS.map(&field), V2_FIELDS.map(&field));
     if field("x-amz-security-token").is_some_and(|token| !token.is_empty()) {
@@ -27,17 +27,17 @@ pub fn parse_form<'a>(
     }
 
     match (v4.iter().any(Option::is_some), v2.iter().any(Option::is_some)) {
-        (false, false) => Ok(Presented::Anonymous(Payload::Unsigned)),
+        (false, false) => Ok(UnverifiedSignature::Anonymous(PayloadMode::Unsigned)),
         (true, true) => Err(AuthError::SeveralMechanisms { has_header: false }),
         (true, false) => {
             let [algorithm, credential, date, signature] = V4_FIELDS.map(needed);
-            PresentedV4::from_form(algorithm?, credential?, date?, signature?, settings)
-                .map(Presented::V4)
+            SignatureV4::from_form(algorithm?, credential?, date?, signature?, settings)
+                .map(UnverifiedSignature::V4)
         }
         (false, true) if !settings.sigv2_presign => Err(AuthError::SigV2Refused),
         (false, true) => {
             let [access_key, signature] = V2_FIELDS.map(needed);
-            PresentedV2::from_form(access_key?, signature?).map(Presented::V2)
+            SignatureV2::from_form(access_key?, signature?).map(UnverifiedSignature::V2)
         }
     }
 }
@@ -52,14 +52,14 @@ mod tests {
 
     const POLICY: &str = "eyJjb25kaXRpb25zIjpbXX0=";
 
-    fn parsed(fields: &[(&str, &str)]) -> Result<Presented, AuthError> {
+    fn parsed(fields: &[(&str, &str)]) -> Result<UnverifiedSignature, AuthError> {
         let find = |name: &str| {
             fields
                 .iter()
                 .find(|(known, _)| known.eq_ignore_ascii_case(name))
                 .map(|(_, value)| *value)
         };
-        parse_form(find, &Settings::default())
+        parse_form(find, &SignatureSettings::default())
     }
 
     #[test]
@@ -73,13 +73,17 @@ mod tests {
             ("x-amz-date", "20260102T030405Z"),
             ("x-amz-signature", signature.as_str()),
         ];
-        let Ok(Presented::V4(presented)) = parsed(&v4) else { panic!("{:?}", parsed(&v4)) };
+        let Ok(UnverifiedSignature::V4(presented)) = parsed(&v4) else {
+            panic!("{:?}", parsed(&v4))
+        };
         assert_eq!(presented.verify_policy(POLICY, &key).unwrap().access_key(), "key");
         assert!(presented.verify_policy("e30=", &key).is_err());
 
         let signature = STANDARD.encode(sign_v2(&secret, POLICY));
         let v2 = [("awsaccesskeyid", "key"), ("signature", signature.as_str())];
-        let Ok(Presented::V2(presented)) = parsed(&v2) else { panic!("{:?}", parsed(&v2)) };
+        let Ok(UnverifiedSignature::V2(presented)) = parsed(&v2) else {
+            panic!("{:?}", parsed(&v2))
+        };
         assert!(presented.check(POLICY, &sign_v2(&secret, POLICY)).is_ok());
         assert!(presented.check("e30=", &sign_v2(&secret, "e30=")).is_err());
 
@@ -92,6 +96,6 @@ mod tests {
         }
         let both: Vec<_> = v4.into_iter().chain(v2).collect();
         assert_eq!(parsed(&both).unwrap_err().s3_code(), "InvalidArgument");
-        assert!(matches!(parsed(&[("key", "k")]), Ok(Presented::Anonymous(_))));
+        assert!(matches!(parsed(&[("key", "k")]), Ok(UnverifiedSignature::Anonymous(_))));
     }
 }

@@ -2,7 +2,7 @@
 
 /// A user, found by an access key. The root user is like any other and owns only what it creates.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Identity {
+pub struct UserIdentity {
     /// The access key id the request was signed with.
     pub access_key: String,
     /// Canonical user id. Buckets name their owner by it.

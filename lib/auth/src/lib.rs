@@ -13,9 +13,9 @@
 //!
 //! * [`parse`](fn@parse) finds out how the request is signed: SigV4 or SigV2, in the header or the
 //!   query, or not at all. There is no default.
-//! * [`PresentedV4::verify`] and [`PresentedV2::verify`] compute the signature again. For SigV4 the
+//! * [`SignatureV4::verify`] and [`SignatureV2::verify`] compute the signature again. For SigV4 the
 //!   caller supplies the *signing key* for the access key, day, region and service. For SigV2 it
-//!   supplies the HMAC of [`PresentedV2::strings_to_sign`].
+//!   supplies the HMAC of [`SignatureV2::strings_to_sign`].
 //! * [`ChunkDecoder`] removes the `aws-chunked` framing from a body and checks the
 //!   signature of every chunk and trailer.
 //! * [`authorize`](fn@authorize) decides whether the request is allowed, by the bucket's owner, its
@@ -59,8 +59,8 @@ mod v4;
 mod verified;
 
 pub use acl::{Ownership, PublicAccessBlock};
-pub use action::{Action, Scope};
-pub use authorize::{Reason, Rules, Verdict, authorize, may_learn_absence};
+pub use action::{Action, ActionScope};
+pub use authorize::{AccessRules, AccessVerdict, VerdictReason, authorize, may_learn_absence};
 pub use chunk::{
     CHUNK_LINE_BYTES_MAX, ChunkDecoder, TRAILER_BYTES_MAX, TRAILER_LINE_BYTES_MAX, TRAILERS_MAX,
     Trailer,
@@ -69,14 +69,17 @@ pub use date::{parse_iso_time, utc_time};
 pub use error::{AuthError, PRESIGN_RANGE_STATUS, SignatureMismatch};
 pub use explain::explain;
 pub use form::parse_form;
-pub use identity::Identity;
+pub use identity::UserIdentity;
 pub use key::{SecretKey, SigningKey, sign_v2};
-pub use parse::{Presented, parse};
-pub use payload::{Payload, PayloadHash};
+pub use parse::{UnverifiedSignature, parse};
+pub use payload::{PayloadHash, PayloadMode};
 pub use policy::{Policy, PolicyError};
-pub use question::{Conditions, Listing, LoggedBucket, Object, Question, Requester, Writing};
-pub use settings::{MAX_SKEW_MS, PRESIGN_EXPIRES_S_MAX, Settings};
-pub use v2::PresentedV2;
-pub use v4::{ACCESS_KEY_BYTES_MAX, PresentedV4, REGION_BYTES_MAX, SIGNED_HEADERS_MAX};
-pub use verified::{Scheme, Signature, Verified, anonymous_chunk_decoder};
+pub use question::{
+    AccessQuery, ListingArguments, LoggedBucket, ObjectAccessInfo, RequestProperties, Requester,
+    WriteArguments,
+};
+pub use settings::{MAX_SKEW_MS, PRESIGN_EXPIRES_S_MAX, SignatureSettings};
+pub use v2::SignatureV2;
+pub use v4::{ACCESS_KEY_BYTES_MAX, REGION_BYTES_MAX, SIGNED_HEADERS_MAX, SignatureV4};
+pub use verified::{SignatureInfo, SignatureScheme, VerifiedRequest, anonymous_chunk_decoder};
 pub use wire::om::{Acl, Grantee, Permission};

@@ -16,11 +16,11 @@ use http::request::Parts;
 use wire::clock::UnixMs;
 
 use crate::error::{AuthError, clip};
-use crate::payload::Payload;
-use crate::settings::Settings;
+use crate::payload::PayloadMode;
+use crate::settings::SignatureSettings;
 use crate::uri;
-use crate::v2::PresentedV2;
-use crate::v4::{PROXY_HEADERS, PresentedV4};
+use crate::v2::SignatureV2;
+use crate::v4::{PROXY_HEADERS, SignatureV4};
 
 pub(crate) const X_AMZ_CONTENT_SHA256: &str = "x-amz-content-sha256";
 
@@ -48,17 +48,21 @@ const SESSION_HEADERS: [&str; 2] = ["x-amz-security-token", "x-amz-s3session-tok
 
 /// The signature of a request, not verified yet.
 #[derive(Debug, Clone)]
-pub enum Presented {
+pub enum UnverifiedSignature {
     /// No signature. The body may still be framed.
-    Anonymous(Payload),
+    Anonymous(PayloadMode),
     /// A SigV4 signature, in the header or the query.
-    V4(PresentedV4),
+    V4(SignatureV4),
     /// A SigV2 signature, in the header or the query.
-    V2(PresentedV2),
+    V2(SignatureV2),
 }
 
 /// Finds the request's signature, and makes all checks that need no key.
-pub fn parse(parts: &Parts, now_ms: UnixMs, settings: &Settings) -> Result<Presented, AuthError> {
+pub fn parse(
+    parts: &Parts,
+    now_ms: UnixMs,
+    settings: &SignatureSettings,
+) -> Result<UnverifiedSignature, AuthError> {
     refuse_repeated_headers(&parts.headers)?;
     let query = parts.uri.query().unwrap_or("");
     let authorization = parts.headers.get(AUTHORIZATION);
@@ -78,11 +82,11 @@ pub fn parse(parts: &Parts, now_ms: UnixMs, settings: &Settings) -> Result<Prese
         }
         (None, true, false) => {
             refuse_session_token(parts, query)?;
-            PresentedV4::from_query(parts, query, now_ms, settings).map(Presented::V4)
+            SignatureV4::from_query(parts, query, now_ms, settings).map(UnverifiedSignature::V4)
         }
         (None, false, true) => {
             refuse_session_token(parts, query)?;
-            PresentedV2::from_query(parts, query, now_ms, settings).map(Presented::V2)
+            SignatureV2::from_query(parts, query, now_ms, settings).map(UnverifiedSignature::V2)
         }
         (None, false, false) => anonymous(parts, query),
     }
@@ -114,40 +118,40 @@ fn authorization_header(
     parts: &Parts,
     value: &str,
     now_ms: i64,
-    settings: &Settings,
-) -> Result<Presented, AuthError> {
+    settings: &SignatureSettings,
+) -> Result<UnverifiedSignature, AuthError> {
     let (scheme, rest) = value.split_once(' ').unwrap_or((value, ""));
     match scheme {
         // As on AWS, a request with an empty header does not count as anonymous.
         "" => Err(AuthError::AccessDenied),
         "AWS4-HMAC-SHA256" => {
-            PresentedV4::from_header(parts, rest, now_ms, settings).map(Presented::V4)
+            SignatureV4::from_header(parts, rest, now_ms, settings).map(UnverifiedSignature::V4)
         }
         "AWS4-ECDSA-P256-SHA256" => {
             Err(AuthError::NotImplemented { what: "AWS4-ECDSA-P256-SHA256 (SigV4A)".to_owned() })
         }
         "AWS" if rest.contains(':') => {
-            PresentedV2::from_header(parts, rest, now_ms, settings).map(Presented::V2)
+            SignatureV2::from_header(parts, rest, now_ms, settings).map(UnverifiedSignature::V2)
         }
         _ => Err(AuthError::UnsupportedAuthorization),
     }
 }
 
-fn anonymous(parts: &Parts, query: &str) -> Result<Presented, AuthError> {
+fn anonymous(parts: &Parts, query: &str) -> Result<UnverifiedSignature, AuthError> {
     refuse_session_token(parts, query)?;
-    let payload = payload_header(&parts.headers)?.unwrap_or(Payload::Unsigned);
+    let payload = payload_header(&parts.headers)?.unwrap_or(PayloadMode::Unsigned);
     if payload.has_signed_chunks() {
         return Err(AuthError::StreamingUnsignedRequest);
     }
-    Ok(Presented::Anonymous(payload))
+    Ok(UnverifiedSignature::Anonymous(payload))
 }
 
 /// Returns the mode in `x-amz-content-sha256`, if the header is sent.
-pub(crate) fn payload_header(headers: &HeaderMap) -> Result<Option<Payload>, AuthError> {
+pub(crate) fn payload_header(headers: &HeaderMap) -> Result<Option<PayloadMode>, AuthError> {
     let Some(value) = headers.get(X_AMZ_CONTENT_SHA256) else { return Ok(None) };
     let value =
         value.to_str().map_err(|_| AuthError::InvalidContentSha256 { value: String::new() })?;
-    Payload::parse(value.trim()).map(Some)
+    PayloadMode::parse(value.trim()).map(Some)
 }
 
 fn refuse_repeated_headers(headers: &HeaderMap) -> Result<(), AuthError> {

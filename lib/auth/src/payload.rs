@@ -15,7 +15,7 @@ const STREAMING_UNSIGNED_TRAILER: &str = "STREAMING-UNSIGNED-PAYLOAD-TRAILER";
 
 /// How the body is framed and signed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Payload {
+pub enum PayloadMode {
     /// A plain body whose SHA-256 is signed with the head.
     Signed(PayloadHash),
     /// A plain body that is not signed.
@@ -28,17 +28,17 @@ pub enum Payload {
     StreamingUnsignedTrailer,
 }
 
-impl Payload {
+impl PayloadMode {
     /// Parses the header's value. Refuses a streaming mode that we cannot decode, because its
     /// framing would be stored as data.
-    pub(crate) fn parse(value: &str) -> Result<Payload, AuthError> {
+    pub(crate) fn parse(value: &str) -> Result<PayloadMode, AuthError> {
         match value {
-            UNSIGNED => Ok(Payload::Unsigned),
-            STREAMING_SIGNED => Ok(Payload::StreamingSigned),
-            STREAMING_SIGNED_TRAILER => Ok(Payload::StreamingSignedTrailer),
-            STREAMING_UNSIGNED_TRAILER => Ok(Payload::StreamingUnsignedTrailer),
+            UNSIGNED => Ok(PayloadMode::Unsigned),
+            STREAMING_SIGNED => Ok(PayloadMode::StreamingSigned),
+            STREAMING_SIGNED_TRAILER => Ok(PayloadMode::StreamingSignedTrailer),
+            STREAMING_UNSIGNED_TRAILER => Ok(PayloadMode::StreamingUnsignedTrailer),
             other => match PayloadHash::parse(other) {
-                Some(hash) => Ok(Payload::Signed(hash)),
+                Some(hash) => Ok(PayloadMode::Signed(hash)),
                 None if other.starts_with("STREAMING-") => Err(AuthError::NotImplemented {
                     what: format!("payload mode {}", crate::error::clip(other)),
                 }),
@@ -50,28 +50,28 @@ impl Payload {
     /// Returns the value as it appears in the canonical request.
     pub fn text(&self) -> &str {
         match self {
-            Payload::Signed(hash) => hash.text(),
-            Payload::Unsigned => UNSIGNED,
-            Payload::StreamingSigned => STREAMING_SIGNED,
-            Payload::StreamingSignedTrailer => STREAMING_SIGNED_TRAILER,
-            Payload::StreamingUnsignedTrailer => STREAMING_UNSIGNED_TRAILER,
+            PayloadMode::Signed(hash) => hash.text(),
+            PayloadMode::Unsigned => UNSIGNED,
+            PayloadMode::StreamingSigned => STREAMING_SIGNED,
+            PayloadMode::StreamingSignedTrailer => STREAMING_SIGNED_TRAILER,
+            PayloadMode::StreamingUnsignedTrailer => STREAMING_UNSIGNED_TRAILER,
         }
     }
 
     /// Whether the body is framed as `aws-chunked`.
     pub fn is_chunked(&self) -> bool {
         match self {
-            Payload::Signed(_) | Payload::Unsigned => false,
-            Payload::StreamingSigned
-            | Payload::StreamingSignedTrailer
-            | Payload::StreamingUnsignedTrailer => true,
+            PayloadMode::Signed(_) | PayloadMode::Unsigned => false,
+            PayloadMode::StreamingSigned
+            | PayloadMode::StreamingSignedTrailer
+            | PayloadMode::StreamingUnsignedTrailer => true,
         }
     }
 
     /// Returns whether every chunk has a signature. Then the request itself must be signed with
     /// SigV4.
     pub(crate) fn has_signed_chunks(&self) -> bool {
-        matches!(self, Payload::StreamingSigned | Payload::StreamingSignedTrailer)
+        matches!(self, PayloadMode::StreamingSigned | PayloadMode::StreamingSignedTrailer)
     }
 }
 
@@ -128,17 +128,21 @@ mod tests {
         for text in
             [hash, UNSIGNED, STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER]
         {
-            assert_eq!(Payload::parse(text).unwrap().text(), text);
+            assert_eq!(PayloadMode::parse(text).unwrap().text(), text);
         }
     }
 
     #[test]
     fn unknown_modes_are_named_and_garbage_is_refused() {
-        let error = Payload::parse("STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD").unwrap_err();
+        let error = PayloadMode::parse("STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD").unwrap_err();
         assert_eq!(error.s3_code(), "NotImplemented");
         assert!(error.to_string().contains("STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD"));
         for text in ["", "deadbeef", "unsigned-payload", &"g".repeat(64)] {
-            assert_eq!(Payload::parse(text).unwrap_err().s3_code(), "InvalidArgument", "{text}");
+            assert_eq!(
+                PayloadMode::parse(text).unwrap_err().s3_code(),
+                "InvalidArgument",
+                "{text}"
+            );
         }
     }
 

@@ -10,9 +10,9 @@ use std::net::IpAddr;
 use wire::clock::UnixMs;
 use wire::om::{Acl, DataKeyHolder, KeySettings, Permission, StorageClass, WriteCondition};
 
-use crate::action::{Action, Scope};
-use crate::identity::Identity;
-use crate::verified::Signature;
+use crate::action::{Action, ActionScope};
+use crate::identity::UserIdentity;
+use crate::verified::SignatureInfo;
 
 /// Who sends the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub enum Requester<'a> {
     /// The request is not signed.
     Anonymous,
     /// A user whose signature was verified.
-    User(&'a Identity),
+    User(&'a UserIdentity),
     /// The service that writes the access logs of a bucket into another one.
     LogDelivery(&'a LoggedBucket),
 }
@@ -55,7 +55,7 @@ impl<'a> Requester<'a> {
 
 /// A question to [`authorize`](fn@crate::authorize).
 #[derive(Debug, Clone, Copy)]
-pub struct Question<'a> {
+pub struct AccessQuery<'a> {
     /// Who sends the request.
     pub requester: Requester<'a>,
     /// What the request does.
@@ -67,25 +67,25 @@ pub struct Question<'a> {
     /// The object's version, if the request names one.
     pub version_id: Option<&'a str>,
     /// What is known of the object. None if it has not been looked up.
-    pub object: Option<Object<'a>>,
+    pub object: Option<ObjectAccessInfo<'a>>,
     /// The tags, retention and legal hold that the request sets, by its headers or its body. None
     /// while they are not known.
     pub settings: Option<&'a KeySettings>,
     /// What a listing asks for.
-    pub listing: Listing<'a>,
+    pub listing: ListingArguments<'a>,
     /// What a write asks for.
-    pub writing: Writing<'a>,
+    pub writing: WriteArguments<'a>,
     /// How the request was sent.
-    pub conditions: Conditions<'a>,
+    pub conditions: RequestProperties<'a>,
 }
 
-impl Question<'_> {
+impl AccessQuery<'_> {
     /// Returns whether the question names the resource of its action.
     pub(crate) fn has_resource(&self) -> bool {
         match self.action.scope() {
-            Scope::Service => true,
-            Scope::Bucket => self.bucket.is_some(),
-            Scope::Object => self.bucket.is_some() && self.key.is_some(),
+            ActionScope::Service => true,
+            ActionScope::Bucket => self.bucket.is_some(),
+            ActionScope::Object => self.bucket.is_some() && self.key.is_some(),
         }
     }
 }
@@ -96,7 +96,7 @@ impl Question<'_> {
 /// request that writes an object with an ACL is also asked for `s3:PutObjectAcl`. For that question
 /// it is the new object.
 #[derive(Debug, Clone, Copy)]
-pub struct Object<'a> {
+pub struct ObjectAccessInfo<'a> {
     /// The canonical id of its owner. Empty if it has none. Then the bucket's owner counts.
     pub owner: &'a str,
     /// Its access control list, if it has one.
@@ -105,14 +105,14 @@ pub struct Object<'a> {
     pub tags: &'a [(String, String)],
 }
 
-impl Object<'static> {
+impl ObjectAccessInfo<'static> {
     /// Stands for a key without an object.
     pub const MISSING: Self = Self { owner: "", acl: None, tags: &[] };
 }
 
 /// The parameters of a listing.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Listing<'a> {
+pub struct ListingArguments<'a> {
     /// `prefix`
     pub prefix: Option<&'a str>,
     /// `delimiter`
@@ -123,7 +123,7 @@ pub struct Listing<'a> {
 
 /// Properties of a request that policies can refer to.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Conditions<'a> {
+pub struct RequestProperties<'a> {
     /// The client's address. None if the request did not come over a network.
     pub address: Option<IpAddr>,
     /// When the request arrived.
@@ -131,8 +131,8 @@ pub struct Conditions<'a> {
     /// Whether it came over TLS.
     pub is_secure: bool,
     /// How it was signed. None if it was not.
-    pub signature: Option<Signature>,
-    /// How its body is protected, as [`Payload::text`](crate::Payload::text) says it.
+    pub signature: Option<SignatureInfo>,
+    /// How its body is protected, as [`PayloadMode::text`](crate::Payload::text) says it.
     pub payload: Option<&'a str>,
     /// The `Referer` header.
     pub referer: Option<&'a [u8]>,
@@ -142,7 +142,7 @@ pub struct Conditions<'a> {
 
 /// The arguments of a write. Those that its operation does not have are empty.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Writing<'a> {
+pub struct WriteArguments<'a> {
     /// Whether it only begins a multipart upload or adds a part. These uses of `s3:PutObject`
     /// create no object.
     pub is_partial: bool,

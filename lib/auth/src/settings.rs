@@ -7,7 +7,7 @@ pub const PRESIGN_EXPIRES_S_MAX: u64 = 7 * 24 * 3600;
 
 /// Settings of request verification.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
+pub struct SignatureSettings {
     /// The service that credential scopes must name. A signature for one service is not valid for
     /// another.
     pub service: &'static str,
@@ -26,9 +26,9 @@ pub struct Settings {
     pub max_skew_ms: u64,
 }
 
-impl Default for Settings {
+impl Default for SignatureSettings {
     fn default() -> Self {
-        Settings {
+        SignatureSettings {
             service: "s3",
             region: "us-east-1".to_owned(),
             strict_region: false,

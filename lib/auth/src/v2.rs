@@ -9,7 +9,7 @@
 //! like headers. With a signature in the header, no client signs such parameters, so they are
 //! refused.
 //!
-//! Not here: the secret. The caller has [`PresentedV2::strings_to_sign`] signed
+//! Not here: the secret. The caller has [`SignatureV2::strings_to_sign`] signed
 //! by the service that stores it.
 
 use base64::Engine;
@@ -21,12 +21,12 @@ use std::collections::BTreeMap;
 use crate::error::{AuthError, SignatureMismatch, clip};
 use crate::key::{SecretKey, same_signature, sign_v2};
 use crate::parse;
-use crate::payload::Payload;
+use crate::payload::PayloadMode;
 use crate::redact::{self, REDACTED};
-use crate::settings::Settings;
+use crate::settings::SignatureSettings;
 use crate::uri;
 use crate::v4::{ACCESS_KEY_BYTES_MAX, header_date};
-use crate::verified::{Scheme, Signature, Verified};
+use crate::verified::{SignatureInfo, SignatureScheme, VerifiedRequest};
 
 /// Query parameters that are part of the signed resource (S3 developer guide, "Signing and
 /// authenticating REST requests", and what botocore and boto sign beyond it).
@@ -93,7 +93,7 @@ const UNCOVERED_SUBRESOURCES: [&str; 19] = [
 
 /// A SigV2 signature, after all checks that need no secret.
 #[derive(Debug, Clone)]
-pub struct PresentedV2 {
+pub struct SignatureV2 {
     access_key: String,
     /// The expiry or the date as sent, because the signature covers it.
     time: String,
@@ -101,17 +101,17 @@ pub struct PresentedV2 {
     signed_ms: Option<u64>,
     /// Base64.
     signature: String,
-    payload: Payload,
-    scheme: Scheme,
+    payload: PayloadMode,
+    scheme: SignatureScheme,
 }
 
-impl PresentedV2 {
+impl SignatureV2 {
     /// Parses what follows `AWS ` in the header: `access key:signature`.
     pub(crate) fn from_header(
         parts: &Parts,
         credential: &str,
         now_ms: i64,
-        settings: &Settings,
+        settings: &SignatureSettings,
     ) -> Result<Self, AuthError> {
         if !settings.sigv2_header || !settings.sigv2_presign {
             return Err(AuthError::SigV2Refused);
@@ -128,14 +128,14 @@ impl PresentedV2 {
         }
         let payload = check_coverage(parts, query)?;
 
-        Ok(PresentedV2 {
+        Ok(SignatureV2 {
             access_key: access_key.to_owned(),
             // `x-amz-date` is signed among the other headers, and `Date` does not count then.
             time: if parts.headers.contains_key("x-amz-date") { String::new() } else { date },
             signed_ms: u64::try_from(signed_ms).ok(),
             signature: signature.to_owned(),
             payload,
-            scheme: Scheme::HeaderV2,
+            scheme: SignatureScheme::HeaderV2,
         })
     }
 
@@ -143,7 +143,7 @@ impl PresentedV2 {
         parts: &Parts,
         query: &str,
         now_ms: i64,
-        settings: &Settings,
+        settings: &SignatureSettings,
     ) -> Result<Self, AuthError> {
         if !settings.sigv2_presign {
             return Err(AuthError::SigV2Refused);
@@ -165,13 +165,13 @@ impl PresentedV2 {
         }
 
         let payload = check_coverage(parts, query)?;
-        Ok(PresentedV2 {
+        Ok(SignatureV2 {
             access_key,
             time: expires,
             signed_ms: None,
             signature,
             payload,
-            scheme: Scheme::QueryV2,
+            scheme: SignatureScheme::QueryV2,
         })
     }
 
@@ -180,13 +180,13 @@ impl PresentedV2 {
         if access_key.is_empty() || access_key.len() > ACCESS_KEY_BYTES_MAX {
             return Err(AuthError::InvalidAccessKeyId { access_key: clip(access_key) });
         }
-        Ok(PresentedV2 {
+        Ok(SignatureV2 {
             access_key: access_key.to_owned(),
             time: String::new(),
             signed_ms: None,
             signature: signature.to_owned(),
-            payload: Payload::Unsigned,
-            scheme: Scheme::FormV2,
+            payload: PayloadMode::Unsigned,
+            scheme: SignatureScheme::FormV2,
         })
     }
 
@@ -196,7 +196,7 @@ impl PresentedV2 {
     }
 
     /// Returns how the body is protected.
-    pub fn payload(&self) -> &Payload {
+    pub fn payload(&self) -> &PayloadMode {
         &self.payload
     }
 
@@ -237,17 +237,17 @@ impl PresentedV2 {
         &self,
         string_to_sign: &str,
         right_signature: &[u8; 20],
-    ) -> Result<Verified, AuthError> {
+    ) -> Result<VerifiedRequest, AuthError> {
         let computed = STANDARD.encode(right_signature);
         if same_signature(computed.as_bytes(), self.signature.as_bytes()) {
-            let signature = Signature { scheme: self.scheme, signed_ms: self.signed_ms };
-            return Ok(Verified::new(&self.access_key, signature, &self.payload, None));
+            let signature = SignatureInfo { scheme: self.scheme, signed_ms: self.signed_ms };
+            return Ok(VerifiedRequest::new(&self.access_key, signature, &self.payload, None));
         }
 
         Err(AuthError::SignatureDoesNotMatch(Box::new(SignatureMismatch {
             access_key: self.access_key.clone(),
             string_to_sign: match self.scheme {
-                Scheme::FormV2 => REDACTED.to_owned(),
+                SignatureScheme::FormV2 => REDACTED.to_owned(),
                 _ => redact::string_to_sign_v2(string_to_sign),
             },
             canonical_request: None,
@@ -261,7 +261,7 @@ impl PresentedV2 {
         parts: &Parts,
         secret: &SecretKey,
         host_bucket: Option<&str>,
-    ) -> Result<Verified, AuthError> {
+    ) -> Result<VerifiedRequest, AuthError> {
         let mut refusal = AuthError::AccessDenied;
         for (position, string) in self.strings_to_sign(parts, host_bucket).iter().enumerate() {
             match self.check(string, &sign_v2(secret, string)) {
@@ -294,7 +294,7 @@ impl PresentedV2 {
 
 /// Refuses sub-resources and payload modes that SigV2 cannot protect. Returns how the body is
 /// protected.
-fn check_coverage(parts: &Parts, query: &str) -> Result<Payload, AuthError> {
+fn check_coverage(parts: &Parts, query: &str) -> Result<PayloadMode, AuthError> {
     if let Some(name) = uri::pairs(query)
         .map(|(name, _)| name)
         .find(|name| UNCOVERED_SUBRESOURCES.iter().any(|uncovered| uri::is(name, uncovered)))
@@ -307,7 +307,7 @@ fn check_coverage(parts: &Parts, query: &str) -> Result<Payload, AuthError> {
     }
 
     // Every x-amz-* header is signed, including this one.
-    let payload = parse::payload_header(&parts.headers)?.unwrap_or(Payload::Unsigned);
+    let payload = parse::payload_header(&parts.headers)?.unwrap_or(PayloadMode::Unsigned);
     if payload.has_signed_chunks() {
         return Err(AuthError::StreamingUnsignedRequest);
     }
@@ -426,7 +426,7 @@ fn subresources(query: &str, keeps_empty_values: bool) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Presented, parse};
+    use crate::{UnverifiedSignature, parse};
     use http::Request;
 
     const NOW_MS: u64 = 1_175_135_000_000;
@@ -443,9 +443,9 @@ mod tests {
         request.body(()).unwrap().into_parts().0
     }
 
-    fn verify(parts: &Parts, host_bucket: Option<&str>) -> Result<Verified, AuthError> {
-        match parse(parts, NOW_MS, &Settings::default())? {
-            Presented::V2(presented) => presented.verify(parts, &secret(), host_bucket),
+    fn verify(parts: &Parts, host_bucket: Option<&str>) -> Result<VerifiedRequest, AuthError> {
+        match parse(parts, NOW_MS, &SignatureSettings::default())? {
+            UnverifiedSignature::V2(presented) => presented.verify(parts, &secret(), host_bucket),
             other => panic!("{other:?}"),
         }
     }
@@ -538,7 +538,7 @@ mod tests {
     #[test]
     fn switched_off_means_refused() {
         let uri = signed("/b/k", "GET\n\n\n1175139620\n/b/k");
-        let settings = Settings { sigv2_presign: false, ..Settings::default() };
+        let settings = SignatureSettings { sigv2_presign: false, ..SignatureSettings::default() };
         let error = parse(&parts("GET", &uri, &[]), NOW_MS, &settings).unwrap_err();
         assert_eq!(error, AuthError::SigV2Refused);
     }

@@ -23,11 +23,11 @@ use crate::date;
 use crate::error::{AuthError, SignatureMismatch, clip};
 use crate::key::{SigningKey, same_signature};
 use crate::parse::{self, X_AMZ_CONTENT_SHA256};
-use crate::payload::Payload;
+use crate::payload::PayloadMode;
 use crate::redact::{self, REDACTED};
-use crate::settings::{PRESIGN_EXPIRES_S_MAX, Settings};
+use crate::settings::{PRESIGN_EXPIRES_S_MAX, SignatureSettings};
 use crate::uri;
-use crate::verified::{Scheme, Signature, Verified};
+use crate::verified::{SignatureInfo, SignatureScheme, VerifiedRequest};
 
 /// Maximum length of an access key id in bytes. AWS allows 128. Operators may choose longer ones.
 pub const ACCESS_KEY_BYTES_MAX: usize = 256;
@@ -59,8 +59,8 @@ const QUERY_NAMES: [&str; 7] = [
 
 /// A SigV4 signature that has passed all checks that need no key.
 #[derive(Debug, Clone)]
-pub struct PresentedV4 {
-    scheme: Scheme,
+pub struct SignatureV4 {
+    scheme: SignatureScheme,
     access_key: String,
     /// `YYYYMMDD/region/service/aws4_request`.
     scope: String,
@@ -71,7 +71,7 @@ pub struct PresentedV4 {
     timestamp: String,
     signed_headers: String,
     signature: String,
-    payload: Payload,
+    payload: PayloadMode,
 }
 
 /// Where the signature is. The error for a mistake depends on it.
@@ -100,13 +100,13 @@ impl SignatureLocation {
     }
 }
 
-impl PresentedV4 {
+impl SignatureV4 {
     /// Parses what follows `AWS4-HMAC-SHA256 ` in the header.
     pub(crate) fn from_header(
         parts: &Parts,
         components: &str,
         now_ms: i64,
-        settings: &Settings,
+        settings: &SignatureSettings,
     ) -> Result<Self, AuthError> {
         let [credential, signed_headers, signature] = header_components(components)?;
         let credential = Credential::parse(credential, SignatureLocation::Header, settings)?;
@@ -119,8 +119,8 @@ impl PresentedV4 {
         credential.check_day(&timestamp, SignatureLocation::Header)?;
 
         refuse_unsigned_headers(parts, &signed_names(signed_headers, SignatureLocation::Header)?)?;
-        Ok(PresentedV4::new(
-            Scheme::HeaderV4,
+        Ok(SignatureV4::new(
+            SignatureScheme::HeaderV4,
             &credential,
             timestamp,
             signed_headers,
@@ -134,7 +134,7 @@ impl PresentedV4 {
         parts: &Parts,
         query: &str,
         now_ms: i64,
-        settings: &Settings,
+        settings: &SignatureSettings,
     ) -> Result<Self, AuthError> {
         let [algorithm, credential, day_time, expires, signed_headers, signature, content_sha256] =
             query_parameters(query)?;
@@ -163,8 +163,8 @@ impl PresentedV4 {
 
         let payload = query_payload(parts, &signed_headers, content_sha256.as_deref())?;
         refuse_unsigned_headers(parts, &signed_names(&signed_headers, SignatureLocation::Query)?)?;
-        Ok(PresentedV4::new(
-            Scheme::QueryV4,
+        Ok(SignatureV4::new(
+            SignatureScheme::QueryV4,
             &credential,
             timestamp,
             &signed_headers,
@@ -179,7 +179,7 @@ impl PresentedV4 {
         credential: &str,
         timestamp: &str,
         signature: &str,
-        settings: &Settings,
+        settings: &SignatureSettings,
     ) -> Result<Self, AuthError> {
         check_algorithm(algorithm)?;
         let credential = Credential::parse(credential, SignatureLocation::Query, settings)?;
@@ -188,25 +188,25 @@ impl PresentedV4 {
             .ok_or_else(|| SignatureLocation::Query.malformed(DATE_FORM.to_owned(), None))?;
         credential.check_day(&timestamp, SignatureLocation::Query)?;
 
-        Ok(PresentedV4::new(
-            Scheme::FormV4,
+        Ok(SignatureV4::new(
+            SignatureScheme::FormV4,
             &credential,
             timestamp,
             "",
             signature,
-            Payload::Unsigned,
+            PayloadMode::Unsigned,
         ))
     }
 
     fn new(
-        scheme: Scheme,
+        scheme: SignatureScheme,
         credential: &Credential<'_>,
         timestamp: String,
         signed_headers: &str,
         signature: &str,
-        payload: Payload,
+        payload: PayloadMode,
     ) -> Self {
-        PresentedV4 {
+        SignatureV4 {
             scheme,
             access_key: credential.access_key.to_owned(),
             scope: format!(
@@ -243,7 +243,7 @@ impl PresentedV4 {
     }
 
     /// Returns how the body is protected.
-    pub fn payload(&self) -> &Payload {
+    pub fn payload(&self) -> &PayloadMode {
         &self.payload
     }
 
@@ -254,17 +254,17 @@ impl PresentedV4 {
 
     /// Returns whether the signature is in the query.
     pub fn is_presigned(&self) -> bool {
-        self.scheme == Scheme::QueryV4
+        self.scheme == SignatureScheme::QueryV4
     }
 
     /// Checks the signature. `parts` must be the same as for `parse`.
-    pub fn verify(&self, parts: &Parts, key: &SigningKey) -> Result<Verified, AuthError> {
+    pub fn verify(&self, parts: &Parts, key: &SigningKey) -> Result<VerifiedRequest, AuthError> {
         match self.verify_head(parts, key) {
             Err(mismatch) if self.may_have_lost_empty_length(parts) => {
                 let mut restored = parts.clone();
                 restored.headers.insert(CONTENT_LENGTH, 0.into());
                 self.verify_head(&restored, key)
-                    .map(Verified::with_lost_empty_length)
+                    .map(VerifiedRequest::with_lost_empty_length)
                     .map_err(|_| mismatch)
             }
             outcome => outcome,
@@ -275,14 +275,14 @@ impl PresentedV4 {
     /// empty: either the request has none, or the signed digest is that of no bytes.
     fn may_have_lost_empty_length(&self, parts: &Parts) -> bool {
         let is_empty = !parts.headers.contains_key(TRANSFER_ENCODING)
-            || matches!(&self.payload, Payload::Signed(hash)
+            || matches!(&self.payload, PayloadMode::Signed(hash)
                 if hash.matches(&Sha256::digest(b"").into()));
         is_empty
             && !parts.headers.contains_key(CONTENT_LENGTH)
             && self.signed_headers.split(';').any(|name| name == "content-length")
     }
 
-    fn verify_head(&self, parts: &Parts, key: &SigningKey) -> Result<Verified, AuthError> {
+    fn verify_head(&self, parts: &Parts, key: &SigningKey) -> Result<VerifiedRequest, AuthError> {
         let recoded =
             canonical_request(parts, &self.signed_headers, self.payload.text(), UriForm::Recoded);
         if !self.is_signed(&recoded, key) {
@@ -299,13 +299,17 @@ impl PresentedV4 {
             .payload
             .has_signed_chunks()
             .then(|| ChunkSigner::new(key.clone(), &self.timestamp, &self.scope, &self.signature));
-        Ok(Verified::new(&self.access_key, self.signed(), &self.payload, signer))
+        Ok(VerifiedRequest::new(&self.access_key, self.signed(), &self.payload, signer))
     }
 
     /// Checks the signature of a POST form, which covers the form's policy as sent.
-    pub fn verify_policy(&self, policy: &str, key: &SigningKey) -> Result<Verified, AuthError> {
+    pub fn verify_policy(
+        &self,
+        policy: &str,
+        key: &SigningKey,
+    ) -> Result<VerifiedRequest, AuthError> {
         if same_signature(&key.sign(policy.as_bytes()), self.signature.as_bytes()) {
-            return Ok(Verified::new(&self.access_key, self.signed(), &self.payload, None));
+            return Ok(VerifiedRequest::new(&self.access_key, self.signed(), &self.payload, None));
         }
         Err(AuthError::SignatureDoesNotMatch(Box::new(SignatureMismatch {
             access_key: self.access_key.clone(),
@@ -315,10 +319,10 @@ impl PresentedV4 {
         })))
     }
 
-    fn signed(&self) -> Signature {
+    fn signed(&self) -> SignatureInfo {
         let signed_ms =
             date::parse_iso_basic(&self.timestamp).and_then(|ms| u64::try_from(ms).ok());
-        Signature { scheme: self.scheme, signed_ms }
+        SignatureInfo { scheme: self.scheme, signed_ms }
     }
 
     fn is_signed(&self, canonical_request: &[u8], key: &SigningKey) -> bool {
@@ -369,7 +373,7 @@ impl<'a> Credential<'a> {
     fn parse(
         text: &'a str,
         location: SignatureLocation,
-        settings: &Settings,
+        settings: &SignatureSettings,
     ) -> Result<Self, AuthError> {
         // Split from the right, because an operator may have chosen an access key with a slash.
         let mut fields = text.rsplitn(5, '/');
@@ -478,7 +482,7 @@ fn malformed_components() -> AuthError {
 pub(crate) fn header_date(
     parts: &Parts,
     now_ms: i64,
-    settings: &Settings,
+    settings: &SignatureSettings,
 ) -> Result<(String, i64), AuthError> {
     let value = parts
         .headers
@@ -550,7 +554,7 @@ fn check_lifetime(
     request_ms: i64,
     lifetime_s: u64,
     now_ms: i64,
-    settings: &Settings,
+    settings: &SignatureSettings,
 ) -> Result<(), AuthError> {
     let skew_ms = i64::try_from(settings.max_skew_ms).unwrap_or(i64::MAX);
     if request_ms > now_ms.saturating_add(skew_ms) {
@@ -572,13 +576,13 @@ fn query_payload(
     parts: &Parts,
     signed_headers: &str,
     parameter: Option<&str>,
-) -> Result<Payload, AuthError> {
+) -> Result<PayloadMode, AuthError> {
     let header = parse::payload_header(&parts.headers)?;
     if signed_headers.split(';').any(|name| name == X_AMZ_CONTENT_SHA256) {
-        return Ok(header.unwrap_or(Payload::Unsigned));
+        return Ok(header.unwrap_or(PayloadMode::Unsigned));
     }
 
-    let payload = parameter.map(Payload::parse).transpose()?.unwrap_or(Payload::Unsigned);
+    let payload = parameter.map(PayloadMode::parse).transpose()?.unwrap_or(PayloadMode::Unsigned);
     match header {
         Some(other) if other != payload => {
             Err(AuthError::HeadersNotSigned { names: vec![X_AMZ_CONTENT_SHA256.to_owned()] })

@@ -5,11 +5,11 @@ use wire::clock::UnixMs;
 
 use crate::chunk::{ChunkDecoder, ChunkSigner};
 use crate::error::AuthError;
-use crate::payload::Payload;
+use crate::payload::PayloadMode;
 
 /// How a request was signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Scheme {
+pub enum SignatureScheme {
     /// SigV4 in the `Authorization` header.
     HeaderV4,
     /// SigV4 in the query: a presigned URL.
@@ -26,32 +26,32 @@ pub enum Scheme {
 
 /// How and when a request was signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Signature {
+pub struct SignatureInfo {
     /// How it was signed.
-    pub scheme: Scheme,
+    pub scheme: SignatureScheme,
     /// When it was signed. None if the scheme does not say.
     pub signed_ms: Option<UnixMs>,
 }
 
 /// A request with a valid signature.
 #[derive(Debug, Clone)]
-pub struct Verified {
+pub struct VerifiedRequest {
     access_key: String,
-    signature: Signature,
-    payload: Payload,
+    signature: SignatureInfo,
+    payload: PayloadMode,
     /// Checks the signatures of chunks. `None` if they are not signed.
     signer: Option<ChunkSigner>,
     has_lost_empty_length: bool,
 }
 
-impl Verified {
+impl VerifiedRequest {
     pub(crate) fn new(
         access_key: &str,
-        signature: Signature,
-        payload: &Payload,
+        signature: SignatureInfo,
+        payload: &PayloadMode,
         signer: Option<ChunkSigner>,
     ) -> Self {
-        Verified {
+        VerifiedRequest {
             access_key: access_key.to_owned(),
             signature,
             payload: payload.clone(),
@@ -75,25 +75,28 @@ impl Verified {
     }
 
     /// Returns how the request was signed.
-    pub fn scheme(&self) -> Scheme {
+    pub fn scheme(&self) -> SignatureScheme {
         self.signature.scheme
     }
 
     /// Returns how and when the request was signed.
-    pub fn signature(&self) -> Signature {
+    pub fn signature(&self) -> SignatureInfo {
         self.signature
     }
 
     /// Returns whether the request is a presigned URL.
     pub fn is_presigned(&self) -> bool {
         match self.signature.scheme {
-            Scheme::HeaderV4 | Scheme::HeaderV2 | Scheme::FormV4 | Scheme::FormV2 => false,
-            Scheme::QueryV4 | Scheme::QueryV2 => true,
+            SignatureScheme::HeaderV4
+            | SignatureScheme::HeaderV2
+            | SignatureScheme::FormV4
+            | SignatureScheme::FormV2 => false,
+            SignatureScheme::QueryV4 | SignatureScheme::QueryV2 => true,
         }
     }
 
     /// Returns how the body is protected.
-    pub fn payload(&self) -> &Payload {
+    pub fn payload(&self) -> &PayloadMode {
         &self.payload
     }
 
@@ -104,9 +107,9 @@ impl Verified {
     }
 }
 
-/// Like [`Verified::chunk_decoder`], for a request without a signature.
+/// Like [`VerifiedRequest::chunk_decoder`], for a request without a signature.
 pub fn anonymous_chunk_decoder(
-    payload: &Payload,
+    payload: &PayloadMode,
     headers: &HeaderMap,
 ) -> Result<Option<ChunkDecoder>, AuthError> {
     ChunkDecoder::for_payload(payload, None, headers)

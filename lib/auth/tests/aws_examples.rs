@@ -5,7 +5,7 @@
 
 mod support;
 
-use auth::{Payload, Scheme};
+use auth::{PayloadMode, SignatureScheme};
 use bytes::Bytes;
 use support::*;
 
@@ -22,7 +22,7 @@ fn assert_verifies(
     let head = parts(method, uri, &headers);
     let verified = authenticate(&head).unwrap();
     assert_eq!(verified.access_key(), ACCESS_KEY);
-    assert_eq!(verified.scheme(), Scheme::HeaderV4);
+    assert_eq!(verified.scheme(), SignatureScheme::HeaderV4);
 }
 
 #[test]
@@ -84,8 +84,8 @@ fn presigned_get() {
                &X-Amz-Signature=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404";
     let verified =
         authenticate(&parts("GET", uri, &[("host", "examplebucket.s3.amazonaws.com")])).unwrap();
-    assert_eq!(verified.scheme(), Scheme::QueryV4);
-    assert_eq!(*verified.payload(), Payload::Unsigned);
+    assert_eq!(verified.scheme(), SignatureScheme::QueryV4);
+    assert_eq!(*verified.payload(), PayloadMode::Unsigned);
     assert!(
         authenticate(&parts("PUT", uri, &[("host", "examplebucket.s3.amazonaws.com")])).is_err()
     );

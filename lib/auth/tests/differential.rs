@@ -4,7 +4,7 @@
 
 mod support;
 
-use auth::{Scheme, Settings};
+use auth::{SignatureScheme, SignatureSettings};
 use aws_credential_types::Credentials;
 use aws_sigv4::http_request::{
     PayloadChecksumKind, PercentEncodingMode, SignableBody, SignableRequest, SignatureLocation,
@@ -153,14 +153,14 @@ proptest! {
         let head = received(draft.sign(SignatureLocation::Headers));
         let verified = authenticate(&head).unwrap();
         prop_assert_eq!(verified.access_key(), ACCESS_KEY);
-        prop_assert_eq!(verified.scheme(), Scheme::HeaderV4);
+        prop_assert_eq!(verified.scheme(), SignatureScheme::HeaderV4);
     }
 
     #[test]
     fn urls_presigned_by_amazons_signer_verify_until_they_expire(draft in draft()) {
         let head = received(draft.sign(SignatureLocation::QueryParams));
-        prop_assert_eq!(authenticate(&head).unwrap().scheme(), Scheme::QueryV4);
-        let after = authenticate_at(&head, NOW_MS + 3_600_000, &Settings::default()).unwrap_err();
+        prop_assert_eq!(authenticate(&head).unwrap().scheme(), SignatureScheme::QueryV4);
+        let after = authenticate_at(&head, NOW_MS + 3_600_000, &SignatureSettings::default()).unwrap_err();
         prop_assert_eq!(after.to_string(), "Request has expired");
     }
 

@@ -10,7 +10,7 @@
 
 mod support;
 
-use auth::Settings;
+use auth::SignatureSettings;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -52,7 +52,7 @@ fn read(record: &'static str) -> RecordedRequest<'static> {
 fn what_clients_send_verifies() {
     let mut failures = Vec::new();
     for RecordedRequest { client, now_ms, head, .. } in recorded() {
-        if let Err(error) = authenticate_at(&head, now_ms, &Settings::default()) {
+        if let Err(error) = authenticate_at(&head, now_ms, &SignatureSettings::default()) {
             failures.push(format!(
                 "{client}: {} {}: {error} {:?}",
                 head.method,
@@ -70,7 +70,7 @@ fn framed_bodies_of_clients_decode() {
     for RecordedRequest { client, now_ms, head, body } in recorded() {
         let Some(body) = body else { continue };
         framed += 1;
-        let verified = authenticate_at(&head, now_ms, &Settings::default()).unwrap();
+        let verified = authenticate_at(&head, now_ms, &SignatureSettings::default()).unwrap();
         let mut decoder = verified.chunk_decoder(&head.headers).unwrap().unwrap();
         let (expected, trailers) = (decoder.decoded_len(), decoder.declared_trailers().len());
 
@@ -88,7 +88,7 @@ fn framed_bodies_of_clients_decode() {
 fn the_same_requests_with_another_method_do_not_verify() {
     for RecordedRequest { client, now_ms, mut head, .. } in recorded() {
         head.method = "PATCH".parse().unwrap();
-        let error = authenticate_at(&head, now_ms, &Settings::default()).unwrap_err();
+        let error = authenticate_at(&head, now_ms, &SignatureSettings::default()).unwrap_err();
         assert_eq!(error.s3_code(), "SignatureDoesNotMatch", "{client}");
     }
 }

@@ -4,7 +4,10 @@
 
 mod support;
 
-use auth::{AuthError, Payload, Presented, Settings, SigningKey, anonymous_chunk_decoder, parse};
+use auth::{
+    AuthError, PayloadMode, SignatureSettings, SigningKey, UnverifiedSignature,
+    anonymous_chunk_decoder, parse,
+};
 use http::HeaderMap;
 use proptest::prelude::*;
 use support::*;
@@ -170,8 +173,11 @@ fn error_bodies_say_what_the_client_must_know() {
 
 #[test]
 fn strict_region_names_the_right_one() {
-    let settings =
-        Settings { region: "eu-west-1".to_owned(), strict_region: true, ..Settings::default() };
+    let settings = SignatureSettings {
+        region: "eu-west-1".to_owned(),
+        strict_region: true,
+        ..SignatureSettings::default()
+    };
     let error = authenticate_at(&head_with(&[]), NOW_MS, &settings).unwrap_err();
     assert_eq!(error.s3_code(), "AuthorizationHeaderMalformed");
     assert!(error.to_string().contains("strict_region"));
@@ -274,7 +280,7 @@ fn presigned_urls_of_every_bad_kind() {
 #[test]
 fn presigned_urls_live_from_their_date_to_their_expiry() {
     let head = presigned(&[], "", &[]);
-    let at = |now_ms| authenticate_at(&head, now_ms, &Settings::default());
+    let at = |now_ms| authenticate_at(&head, now_ms, &SignatureSettings::default());
     assert!(at(NOW_MS - 900_000).is_ok());
     assert_eq!(at(NOW_MS - 900_001).unwrap_err().to_string(), "Request is not valid yet");
     assert!(at(NOW_MS + 59_999).is_ok());
@@ -292,16 +298,16 @@ fn presigned_urls_live_from_their_date_to_their_expiry() {
 #[test]
 fn anonymous_requests_are_told_apart_from_unbuilt_ways() {
     let anonymous = |method: &str, uri: &str, headers: &[(&str, &str)]| {
-        parse(&parts(method, uri, headers), NOW_MS, &Settings::default())
+        parse(&parts(method, uri, headers), NOW_MS, &SignatureSettings::default())
     };
 
     assert!(matches!(
         anonymous("GET", "/b/k?prefix=a", &[]),
-        Ok(Presented::Anonymous(Payload::Unsigned))
+        Ok(UnverifiedSignature::Anonymous(PayloadMode::Unsigned))
     ));
     assert!(matches!(
         anonymous("PUT", "/b/k", &[("x-amz-content-sha256", "STREAMING-UNSIGNED-PAYLOAD-TRAILER")]),
-        Ok(Presented::Anonymous(Payload::StreamingUnsignedTrailer))
+        Ok(UnverifiedSignature::Anonymous(PayloadMode::StreamingUnsignedTrailer))
     ));
 
     let error =
@@ -312,13 +318,15 @@ fn anonymous_requests_are_told_apart_from_unbuilt_ways() {
     let error = anonymous("GET", "/b", &[("x-amz-security-token", "t")]).unwrap_err();
     assert_eq!(error.s3_code(), "NotImplemented");
     assert!(anonymous("GET", "/b", &[("x-amz-security-token", "")]).is_ok());
-    assert!(anonymous_chunk_decoder(&Payload::StreamingSigned, &HeaderMap::new()).is_err());
+    assert!(anonymous_chunk_decoder(&PayloadMode::StreamingSigned, &HeaderMap::new()).is_err());
 }
 
 #[test]
 fn a_decoy_key_verifies_nothing() {
     let head = signed_head("GET", "/b/k", "/b/k", "");
-    let Presented::V4(presented) = parse(&head, NOW_MS, &Settings::default()).unwrap() else {
+    let UnverifiedSignature::V4(presented) =
+        parse(&head, NOW_MS, &SignatureSettings::default()).unwrap()
+    else {
         panic!("a header signature")
     };
     assert_eq!(

@@ -8,7 +8,7 @@ pub(crate) use platform::abort::AbortOnPanic;
 use platform::disk::DiskIo;
 
 /// Records durably that this replica is wrong, so that it is not opened again, and aborts.
-pub(crate) fn condemn(group: &str, disk: &dyn DiskIo, why: &str) -> ! {
+pub(crate) fn quarantine(group: &str, disk: &dyn DiskIo, why: &str) -> ! {
     tracing::error!(
         group,
         "{why}: this replica ends and is not opened again; remove it from its group, delete its \

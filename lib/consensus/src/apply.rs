@@ -204,7 +204,7 @@ impl<M: StateMachine> Applier<M> {
             Err(error @ StoreError::Corrupt { .. })
                 if self.progress.conf_state.voters.len() > 1 =>
             {
-                self.shared.condemn(&format!("cannot apply an entry: {error}"));
+                self.shared.quarantine(&format!("cannot apply an entry: {error}"));
             }
             Err(error) => fatal(&self.shared.name, "cannot apply", &error),
         };

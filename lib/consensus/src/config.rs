@@ -13,7 +13,7 @@ use wire::host::HostPort;
 
 use crate::error::OpenError;
 use crate::log::ReplicaIdentity;
-use crate::marker::Marker;
+use crate::marker::ReplicaMarkers;
 use crate::peer::PeerTransport;
 
 /// The maximum size of a command in bytes. Raft panics on a Ready that is much longer than this.
@@ -83,7 +83,7 @@ pub struct GroupConfig {
     pub state_hash_entries: u64,
     /// Where a marker file records that this replica has run, so that it never starts again with an
     /// empty directory. `None` if no marker is kept.
-    pub marker: Option<Marker>,
+    pub marker: Option<ReplicaMarkers>,
     /// Entries that stay in the log for peers that are behind. Default 100,000.
     pub log_keep_entries: u64,
 }

@@ -498,7 +498,7 @@ impl<R: Send + 'static> Driver<R> {
         }
         if let Some(index) = found.outvoted_at {
             let why = format!("its rows after entry {index} differ from those of most voters");
-            self.shared.condemn(&why);
+            self.shared.quarantine(&why);
         }
     }
 

@@ -372,8 +372,8 @@ impl<M: StateMachine> Group<M> {
 
     /// Ends the process because this replica's rows are wrong, as peers or checksums show. It is
     /// not opened again.
-    pub fn condemn(&self, why: &str) -> ! {
-        self.handle.shared.condemn(why)
+    pub fn quarantine(&self, why: &str) -> ! {
+        self.handle.shared.quarantine(why)
     }
 
     /// Changes the membership. Returns when the change is committed and only the new quorum counts.

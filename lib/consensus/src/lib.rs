@@ -77,10 +77,10 @@ pub use error::{
 };
 pub use group::{Group, GroupStatus, Leadership, Priority};
 pub use machine::{Entry, StateMachine};
-pub use marker::Marker;
+pub use marker::ReplicaMarkers;
 pub use peer::{PeerEndpoint, PeerTransport, SnapshotStream};
 pub use replica::{IDENTITY, cluster_of};
-pub use replica_config::Place;
-pub use salvage::{Lost, Stopped, read_log};
-pub use store::{MemoryStore, ReadView, Row, Rows, Table, Visit, WriteBatch};
-pub use terms::{Follower, Terms};
+pub use replica_config::ReplicaConfig;
+pub use salvage::{LostEntries, OfflineReplica, read_log};
+pub use store::{MemoryStore, ReadView, Row, RowVisitor, Rows, Table, WriteBatch};
+pub use terms::{LeaderTask, LeaderTerms};

@@ -36,14 +36,14 @@ const TEXT: &str = "A replica of this cluster's metadata has lived on this node,
 
 /// Where the notes of a node's replicas are kept, apart from their directories.
 #[derive(Debug, Clone)]
-pub struct Marker {
+pub struct ReplicaMarkers {
     disk: Arc<dyn DiskIo>,
 }
 
-impl Marker {
+impl ReplicaMarkers {
     /// Keeps notes in a directory that is not lost together with a group's, or before it.
     pub fn new(disk: Arc<dyn DiskIo>) -> Self {
-        Marker { disk }
+        ReplicaMarkers { disk }
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use wire::group::Member;
 
 use crate::config::GroupConfig;
-use crate::marker::Marker;
+use crate::marker::ReplicaMarkers;
 use crate::peer::PeerTransport;
 
 /// A replica's settings. The default is a sole voter that no other replica can reach.
 #[derive(Clone, Default)]
-pub struct Place {
+pub struct ReplicaConfig {
     /// This replica. `None` for a sole voter.
     pub member: Option<Member>,
     /// The first voters of a group whose directories are fresh, this replica among them.
@@ -22,14 +22,14 @@ pub struct Place {
     /// The network to its peers.
     pub transport: Option<Arc<dyn PeerTransport>>,
     /// Where a marker file records that the replica has run. `None` for a cluster of one process.
-    pub marker: Option<Marker>,
+    pub marker: Option<ReplicaMarkers>,
     /// As [`GroupConfig::log_keep_entries`], if not the default.
     pub log_keep_entries: Option<u64>,
     /// As [`GroupConfig::state_hash_entries`], if not the default.
     pub state_hash_entries: Option<u64>,
 }
 
-impl Place {
+impl ReplicaConfig {
     /// Copies these settings into a group's configuration.
     pub fn configure(&self, config: &mut GroupConfig) {
         if let Some(member) = &self.member {
@@ -46,9 +46,9 @@ impl Place {
     }
 }
 
-impl std::fmt::Debug for Place {
+impl std::fmt::Debug for ReplicaConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Place")
+        f.debug_struct("ReplicaConfig")
             .field("member", &self.member)
             .field("join", &self.join)
             .finish_non_exhaustive()

@@ -3,7 +3,7 @@
 //! * If the state and the readable log hold everything, the start makes a new log of the rest, and
 //!   logs a warning.
 //! * If entries may be lost and the replica has no peers, the start is refused.
-//!   [`Stopped::salvage`] then cuts the log.
+//!   [`OfflineReplica::salvage`] then cuts the log.
 //! * If entries may be lost and the replica has peers, the start is refused. The replica must be
 //!   replaced.
 //!
@@ -90,7 +90,7 @@ fn is_alone(survey: &LogSurvey, raft_id: u64, progress: &AppliedProgress) -> boo
 }
 
 /// A group that no process has open, with what a start would find.
-pub struct Stopped {
+pub struct OfflineReplica {
     log_config: LogConfig,
     survey: LogSurvey,
     damage: Option<String>,
@@ -99,16 +99,16 @@ pub struct Stopped {
     _replica: ReplicaDir,
 }
 
-/// What [`Stopped::salvage`] gives up.
+/// What [`OfflineReplica::salvage`] gives up.
 #[derive(Debug)]
-pub struct Lost<'a> {
+pub struct LostEntries<'a> {
     /// The number of log entries. `None` if it is unknown, because the log's end is unreadable.
     pub count: Option<u64>,
     /// The commands among them that can still be read.
     pub readable: Vec<&'a [u8]>,
 }
 
-impl Stopped {
+impl OfflineReplica {
     /// Examines a group's directory as a start does. Blocking.
     ///
     /// # Errors
@@ -151,10 +151,10 @@ impl Stopped {
     }
 
     /// Returns what is given up.
-    pub fn lost(&self) -> Lost<'_> {
+    pub fn lost(&self) -> LostEntries<'_> {
         let readable =
             self.survey.beyond().map(|entry| &entry.data[..]).filter(|command| !command.is_empty());
-        Lost { count: self.survey.lost(), readable: readable.collect() }
+        LostEntries { count: self.survey.lost(), readable: readable.collect() }
     }
 
     /// Returns the error for rows that cannot be read.

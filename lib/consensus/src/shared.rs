@@ -173,8 +173,8 @@ impl GroupShared {
     }
 
     /// Ends this replica because it is wrong. It is not opened again.
-    pub(crate) fn condemn(&self, why: &str) -> ! {
-        crate::abort::condemn(&self.name, &*self.disk, why)
+    pub(crate) fn quarantine(&self, why: &str) -> ! {
+        crate::abort::quarantine(&self.name, &*self.disk, why)
     }
 
     /// Called by the raft thread: notes which replica leads. A new leader has to apply an entry of

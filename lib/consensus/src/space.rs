@@ -126,7 +126,7 @@ impl SpaceReserve {
     }
 
     fn free(&self) -> io::Result<u64> {
-        Ok(self.disk.room()?.available)
+        Ok(self.disk.space()?.available)
     }
 }
 

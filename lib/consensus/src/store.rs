@@ -83,7 +83,7 @@ impl Table {
 pub type Row = (Vec<u8>, Vec<u8>);
 
 /// The callback of a scan, called for each row with (row key, value).
-pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
+pub type RowVisitor<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
 /// Read access to rows, in a batch or in a view.
 pub trait Rows {
@@ -103,7 +103,7 @@ pub trait Rows {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut Visit<'_>,
+        visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError>;
 
     /// Does the same as [`Rows::scan`], in descending order.
@@ -115,7 +115,7 @@ pub trait Rows {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut Visit<'_>,
+        visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError>;
 
     /// Returns whether the row exists.
@@ -412,7 +412,7 @@ impl Rows for WriteBatch<'_> {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut Visit<'_>,
+        visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         scan_rows(self.open_at(table)?, table, from, to, visit)
     }
@@ -422,7 +422,7 @@ impl Rows for WriteBatch<'_> {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut Visit<'_>,
+        visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         scan_rows_back(self.open_at(table)?, table, from, to, visit)
     }
@@ -507,7 +507,7 @@ impl Rows for ReadView {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut Visit<'_>,
+        visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         match self.open_at(table)? {
             Some(opened) => scan_rows(opened, table, from, to, visit),
@@ -520,7 +520,7 @@ impl Rows for ReadView {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut Visit<'_>,
+        visit: &mut RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         match self.open_at(table)? {
             Some(opened) => scan_rows_back(opened, table, from, to, visit),
@@ -686,7 +686,7 @@ fn scan_rows(
     table: Table,
     from: &[u8],
     to: Option<&[u8]>,
-    visit: &mut Visit<'_>,
+    visit: &mut RowVisitor<'_>,
 ) -> Result<(), StoreError> {
     let Some(range) = bounds(from, to) else { return Ok(()) };
     for row in opened.range::<&[u8]>(range)? {
@@ -703,7 +703,7 @@ fn scan_rows_back(
     table: Table,
     from: &[u8],
     to: Option<&[u8]>,
-    visit: &mut Visit<'_>,
+    visit: &mut RowVisitor<'_>,
 ) -> Result<(), StoreError> {
     let Some(range) = bounds(from, to) else { return Ok(()) };
     for row in opened.range::<&[u8]>(range)?.rev() {

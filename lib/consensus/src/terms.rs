@@ -10,7 +10,7 @@
 //! Invariants:
 //! * `begun` returns only once an entry of the term is applied here, so that the daemon reads
 //!   complete rows.
-//! * After `Follower::stop` nothing that it started still runs.
+//! * After `LeaderTask::stop` nothing that it started still runs.
 //!
 //! Not here: who leads (`driver`), what a leader knows and does (the daemons).
 
@@ -23,12 +23,12 @@ use tokio::task::JoinHandle;
 use crate::group::Leadership;
 
 /// The terms that this replica leads.
-pub struct Terms {
+pub struct LeaderTerms {
     leadership: watch::Receiver<Leadership>,
     stop: watch::Receiver<bool>,
 }
 
-impl Terms {
+impl LeaderTerms {
     /// Waits until the replica leads, and returns the term. Returns `None` after a stop, or once
     /// the group is gone.
     pub async fn begun(&mut self) -> Option<u64> {
@@ -54,20 +54,23 @@ impl Terms {
     }
 }
 
-/// The task of a daemon that follows its [`Terms`].
+/// The task of a daemon that follows its [`LeaderTerms`].
 #[derive(Default)]
-pub struct Follower {
+pub struct LeaderTask {
     stop: watch::Sender<bool>,
     task: Mutex<Option<JoinHandle<()>>>,
 }
 
-impl Follower {
+impl LeaderTask {
     /// Starts the task. To be called once, when everything that the task needs is ready.
-    pub fn start<F>(&self, leadership: watch::Receiver<Leadership>, follow: impl FnOnce(Terms) -> F)
-    where
+    pub fn start<F>(
+        &self,
+        leadership: watch::Receiver<Leadership>,
+        follow: impl FnOnce(LeaderTerms) -> F,
+    ) where
         F: Future<Output = ()> + Send + 'static,
     {
-        let terms = Terms { leadership, stop: self.stop.subscribe() };
+        let terms = LeaderTerms { leadership, stop: self.stop.subscribe() };
         *self.task.lock() = Some(platform::task::spawn_vital(follow(terms)));
     }
 
@@ -96,10 +99,10 @@ mod tests {
         Leadership { term, is_leading, leader: is_leading.then_some(1) }
     }
 
-    fn follow() -> (Follower, watch::Sender<Leadership>, mpsc::Receiver<(u64, bool)>) {
+    fn follow() -> (LeaderTask, watch::Sender<Leadership>, mpsc::Receiver<(u64, bool)>) {
         let (sender, leadership) = watch::channel(leads(1, false));
         let (told, terms) = mpsc::channel(TERMS_MAX);
-        let follower = Follower::default();
+        let follower = LeaderTask::default();
         follower.start(leadership, |mut terms| async move {
             while let Some(term) = terms.begun().await {
                 told.send((term, true)).await.unwrap();

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use common::{Registers, config, copy_dir, read};
-use consensus::{Group, GroupConfig, OpenError, Stopped};
+use consensus::{Group, GroupConfig, OfflineReplica, OpenError};
 
 const REGISTERS: u64 = 120;
 
@@ -121,7 +121,7 @@ async fn what_only_the_log_holds_is_salvaged_up_to_the_damage() {
                 assert!(error.to_string().contains("ferrozone cluster salvage"), "{error}");
                 refused += 1;
 
-                let stopped = Stopped::open::<Registers>(&lazy(copy.path())).unwrap();
+                let stopped = OfflineReplica::open::<Registers>(&lazy(copy.path())).unwrap();
                 assert!(stopped.damage().is_some());
                 expected = stopped.kept().count() as u64;
                 let lost = stopped.lost();

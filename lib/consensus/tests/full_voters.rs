@@ -40,7 +40,7 @@ impl Voters {
     /// Takes all of the disk that is free, as another program would.
     fn fill(&self, raft_id: u64) {
         let disk = &self.disks[&raft_id];
-        let room = disk.room().unwrap();
+        let room = disk.space().unwrap();
         disk.set_capacity(room.capacity - room.available);
     }
 

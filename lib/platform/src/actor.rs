@@ -20,7 +20,7 @@ use crate::{node, task};
 const INPUTS_MAX: usize = 4096;
 
 /// Resolves when the loop has ended and its state is dropped.
-pub type Ended = oneshot::Receiver<()>;
+pub type ActorExit = oneshot::Receiver<()>;
 
 /// Starts a loop named `name`. `step` gets all waiting inputs, at least one, and ends the loop with
 /// `Break`. The loop also ends when all senders are gone.
@@ -31,7 +31,7 @@ pub fn start<T: Send + 'static>(
     name: &str,
     mut inbox: mpsc::Receiver<T>,
     mut step: impl FnMut(&mut Vec<T>) -> ControlFlow<()> + Send + 'static,
-) -> io::Result<Ended> {
+) -> io::Result<ActorExit> {
     let (ended, receiver) = oneshot::channel();
 
     if node::current().is_some() {

@@ -23,7 +23,7 @@ use rustix::io::{Errno, ReadWriteFlags, retry_on_intr};
 
 /// Size and free space of a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     /// Bytes that anyone has used, plus those that we can still use.
     pub capacity: u64,
     /// Bytes that we can still use.
@@ -125,7 +125,7 @@ pub trait DiskIo: Debug + Send + Sync + 'static {
     fn sync_names(&self) -> io::Result<()>;
 
     /// Returns size and free space.
-    fn room(&self) -> io::Result<Room>;
+    fn space(&self) -> io::Result<DiskSpace>;
 }
 
 /// Whether an error is a problem of this process and says nothing about the disk or peer where it
@@ -138,7 +138,7 @@ pub trait DiskIo: Debug + Send + Sync + 'static {
 ///
 /// An error of a sync is the exception. Whatever its number, written data may be
 /// lost, and a second sync hides that.
-pub fn is_of_process(error: &io::Error) -> bool {
+pub fn is_process_error(error: &io::Error) -> bool {
     matches!(
         Errno::from_io_error(error),
         Some(
@@ -281,7 +281,7 @@ impl DiskIo for Directory {
         self.handle.sync_all()
     }
 
-    fn room(&self) -> io::Result<Room> {
+    fn space(&self) -> io::Result<DiskSpace> {
         // By path, because a handle would keep answering after the directory was unmounted or
         // removed.
         let stat = rustix::fs::statvfs(&self.path)?;
@@ -291,10 +291,10 @@ impl DiskIo for Directory {
 
 /// Calculates the space from a file system's block counts. We cannot use the blocks that are
 /// reserved for root, so they count as neither free nor used, as in `df`.
-fn space_of(blocks: u64, free: u64, available: u64, block_bytes: u64) -> Room {
+fn space_of(blocks: u64, free: u64, available: u64, block_bytes: u64) -> DiskSpace {
     let used = blocks.saturating_sub(free);
     let bytes = |blocks: u64| blocks.saturating_mul(block_bytes);
-    Room { capacity: bytes(used.saturating_add(available)), available: bytes(available) }
+    DiskSpace { capacity: bytes(used.saturating_add(available)), available: bytes(available) }
 }
 
 #[derive(Debug)]
@@ -492,9 +492,9 @@ mod tests {
         let other = Directory::open(&dir.path().join("made")).unwrap();
         assert!(!other.lock().unwrap(), "one process serves a disk");
 
-        assert!(disk.room().unwrap().capacity > 0);
+        assert!(disk.space().unwrap().capacity > 0);
         std::fs::remove_dir_all(dir.path().join("made")).unwrap();
-        assert!(disk.room().is_err(), "a directory that is gone is noticed");
+        assert!(disk.space().is_err(), "a directory that is gone is noticed");
     }
 
     fn mode(path: &Path) -> u32 {
@@ -533,19 +533,22 @@ mod tests {
 
     #[test]
     fn errors_of_the_process_are_told_from_those_of_the_disk() {
-        let of = |errno: Errno| is_of_process(&errno.into());
+        let of = |errno: Errno| is_process_error(&errno.into());
         assert!(of(Errno::MFILE) && of(Errno::NFILE) && of(Errno::NOMEM) && of(Errno::INTR));
         assert!(!of(Errno::IO) && !of(Errno::ROFS) && !of(Errno::NOENT) && !of(Errno::NOSPC));
-        assert!(!is_of_process(&io::ErrorKind::UnexpectedEof.into()));
+        assert!(!is_process_error(&io::ErrorKind::UnexpectedEof.into()));
     }
 
     #[test]
     fn room_is_reckoned_as_df_does() {
         // ext4 keeps a twentieth for root. Of 100 blocks 30 are used, and 65 are free for
         // everybody.
-        assert_eq!(space_of(100, 70, 65, 4096), Room { capacity: 95 * 4096, available: 65 * 4096 });
+        assert_eq!(
+            space_of(100, 70, 65, 4096),
+            DiskSpace { capacity: 95 * 4096, available: 65 * 4096 }
+        );
         // Nothing is left for us, though root could still write: the disk is full.
-        assert_eq!(space_of(100, 5, 0, 4096), Room { capacity: 95 * 4096, available: 0 });
+        assert_eq!(space_of(100, 5, 0, 4096), DiskSpace { capacity: 95 * 4096, available: 0 });
         // Contradictory counts, as network file systems report them, cause no overflow.
         assert_eq!(space_of(0, 7, u64::MAX, 4096).available, u64::MAX);
     }

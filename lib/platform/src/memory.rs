@@ -25,7 +25,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(300);
 const TRIM_THRESHOLD_BYTES: u64 = 64 << 20;
 
 /// Starts a worker that regularly makes the allocator return unused memory.
-pub fn give_back_freed(workers: &Arc<Workers>) {
+pub fn start_trimming(workers: &Arc<Workers>) {
     workers.start(workers, Trim { smallest_bytes: resident_bytes(), interval: CHECK_INTERVAL });
 }
 

@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use crate::disk::{BlockFile, DiskIo, OpenMode, Room};
+use crate::disk::{BlockFile, DiskIo, DiskSpace, OpenMode};
 
 /// Bytes that survive or vanish together in a crash.
 const PAGE_BYTES: u64 = 4096;
@@ -60,7 +60,7 @@ struct SimulatedDiskState {
     durable_names: BTreeMap<String, u64>,
     next_file: u64,
     capacity: u64,
-    faults: Faults,
+    faults: DiskFaults,
     /// The current epoch. Handles of earlier ones only return errors.
     epoch: u64,
     is_locked: bool,
@@ -75,7 +75,7 @@ struct SimulatedDiskState {
 
 /// Faults that the disk injects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Faults {
+pub struct DiskFaults {
     /// The next sync of a file fails and its pages stay unsynced; later ones succeed, as on Linux.
     pub next_sync_fails: bool,
     /// The sync after this many successful ones fails in the same way. 0 means none does.
@@ -86,7 +86,7 @@ pub struct Faults {
     pub writes_fail: bool,
     /// Writes fail for lack of space, whatever the disk reports as free (because
     /// of a quota or a faster writer).
-    pub has_no_room: bool,
+    pub has_no_space: bool,
     /// The process cannot open any more files.
     pub has_no_files: bool,
     /// Reads fail because the process has no memory for them.
@@ -252,7 +252,7 @@ impl SimulatedDiskState {
         self.names = self.durable_names.clone();
         self.epoch += 1;
         self.is_locked = false;
-        self.faults = Faults::default();
+        self.faults = DiskFaults::default();
         self.crash_at = None;
     }
 
@@ -315,7 +315,7 @@ impl SimulatedDisk {
             durable_names: BTreeMap::new(),
             next_file: 0,
             capacity,
-            faults: Faults::default(),
+            faults: DiskFaults::default(),
             epoch: 0,
             is_locked: false,
             sync_count: 0,
@@ -356,7 +356,7 @@ impl SimulatedDisk {
     }
 
     /// Sets the faults to inject from now on.
-    pub fn set_faults(&self, faults: Faults) {
+    pub fn set_faults(&self, faults: DiskFaults) {
         self.shared.lock().faults = faults;
     }
 
@@ -520,13 +520,13 @@ impl DiskIo for SimulatedDisk {
         Ok(())
     }
 
-    fn room(&self) -> io::Result<Room> {
+    fn space(&self) -> io::Result<DiskSpace> {
         let shared = self.shared.lock();
         if shared.is_gone {
             return Err(io::ErrorKind::NotFound.into());
         }
         let used = Self::used(&shared);
-        Ok(Room { capacity: shared.capacity, available: shared.capacity.saturating_sub(used) })
+        Ok(DiskSpace { capacity: shared.capacity, available: shared.capacity.saturating_sub(used) })
     }
 }
 
@@ -541,7 +541,7 @@ impl SimulatedFile {
     fn with<R>(
         &self,
         trace: &[u64],
-        act: impl FnOnce(&mut FileContents, &mut Faults) -> io::Result<R>,
+        act: impl FnOnce(&mut FileContents, &mut DiskFaults) -> io::Result<R>,
     ) -> io::Result<R> {
         let mut shared = self.shared.lock();
         shared.begin_operation(self.epoch, &[self.file])?;
@@ -586,8 +586,8 @@ impl BlockFile for SimulatedFile {
             return Err(broken());
         }
         self.with(&[11, offset, length as u64], |contents, faults| match faults {
-            Faults { has_no_memory: true, .. } => Err(rustix::io::Errno::NOMEM.into()),
-            Faults { reads_fail: true, .. } => Err(broken()),
+            DiskFaults { has_no_memory: true, .. } => Err(rustix::io::Errno::NOMEM.into()),
+            DiskFaults { reads_fail: true, .. } => Err(broken()),
             _ => Ok(contents.read(offset, length)),
         })
     }
@@ -628,7 +628,7 @@ impl BlockFile for SimulatedFile {
             if faults.writes_fail {
                 return Err(broken());
             }
-            if faults.has_no_room {
+            if faults.has_no_space {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             let mut position = offset;
@@ -663,7 +663,7 @@ impl BlockFile for SimulatedFile {
             self.check_free_space(lacking)?;
         }
         self.with(&[19, offset, length], |contents, faults| {
-            if faults.has_no_room {
+            if faults.has_no_space {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             contents.reserve(offset, length);
@@ -775,18 +775,18 @@ mod tests {
         let file = disk.open("file", OpenMode::Fresh).unwrap();
         file.write_at(0, &[&[1; 10]]).unwrap();
 
-        let memory = Faults { has_no_memory: true, ..Faults::default() };
-        let reads = Faults { reads_fail: true, ..Faults::default() };
-        for (faults, is_of_process) in [(memory, true), (reads, false)] {
+        let memory = DiskFaults { has_no_memory: true, ..DiskFaults::default() };
+        let reads = DiskFaults { reads_fail: true, ..DiskFaults::default() };
+        for (faults, is_process_error) in [(memory, true), (reads, false)] {
             disk.set_faults(faults);
             for error in
                 [file.read_at(0, 10).unwrap_err(), file.read_into(0, &mut [0; 10]).unwrap_err()]
             {
-                assert_eq!(crate::disk::is_of_process(&error), is_of_process, "{error}");
+                assert_eq!(crate::disk::is_process_error(&error), is_process_error, "{error}");
             }
         }
 
-        disk.set_faults(Faults::default());
+        disk.set_faults(DiskFaults::default());
         file.read_into(0, &mut [0; 10]).unwrap();
     }
 

@@ -54,7 +54,7 @@ pub fn spawn_vital(future: impl Future<Output = ()> + Send + 'static) -> JoinHan
 
 /// Runs one step of a loop that must go on even if the step panics. Returns `None` after a panic,
 /// which the panic hook has reported.
-pub async fn outlive<T>(step: impl Future<Output = T>) -> Option<T> {
+pub async fn catch_panic<T>(step: impl Future<Output = T>) -> Option<T> {
     match AssertUnwindSafe(step).catch_unwind().await {
         Ok(outcome) => Some(outcome),
         // The abort of a simulated node unwinds, and the node must not go on.
@@ -151,8 +151,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_step_that_panics_is_outlived() {
-        assert_eq!(outlive(async { 1 }).await, Some(1));
-        assert_eq!(outlive(async { panic!("as it should") }).await, None::<()>);
+        assert_eq!(catch_panic(async { 1 }).await, Some(1));
+        assert_eq!(catch_panic(async { panic!("as it should") }).await, None::<()>);
     }
 
     #[tokio::test]

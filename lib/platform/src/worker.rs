@@ -237,7 +237,7 @@ async fn run(mut worker: Box<dyn DynWorker>, mut spec: Spec, entry: &Entry) -> O
 
         let turn = worker.turn()?;
         let result =
-            if spec.aborts_on_panic { Some(turn.await) } else { task::outlive(turn).await };
+            if spec.aborts_on_panic { Some(turn.await) } else { task::catch_panic(turn).await };
         spec = worker.spec()?;
 
         // A wake-up can shorten the rest, but not below its minimum.

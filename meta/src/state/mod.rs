@@ -353,7 +353,7 @@ impl Rows for Txn<'_, '_> {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut consensus::Visit<'_>,
+        visit: &mut consensus::RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         self.batch.scan(table, from, to, visit)
     }
@@ -363,7 +363,7 @@ impl Rows for Txn<'_, '_> {
         table: Table,
         from: &[u8],
         to: Option<&[u8]>,
-        visit: &mut consensus::Visit<'_>,
+        visit: &mut consensus::RowVisitor<'_>,
     ) -> Result<(), StoreError> {
         self.batch.scan_back(table, from, to, visit)
     }

@@ -39,7 +39,7 @@ use crate::error::BlockError;
 use crate::extent::{ContainerHeader, ExtentHeader, PAGE_BYTES};
 use crate::index::{ContainerRow, Extent, IndexBatch, IndexError};
 use crate::layout::ContainerLayout;
-use platform::disk::{BlockFile, OpenMode, is_of_process, write_zeros};
+use platform::disk::{BlockFile, OpenMode, is_process_error, write_zeros};
 
 /// Number of zero bytes written per hold of the growth lock. A writer that needs the lock waits no
 /// longer than that.
@@ -577,7 +577,7 @@ impl Container {
     /// Handles a failed read of the file: marks the replica as unhealthy and checks whether the
     /// disk still works.
     pub(crate) fn read_failed(self: &Arc<Self>, error: std::io::Error) -> BlockError {
-        if !is_of_process(&error) {
+        if !is_process_error(&error) {
             self.found_damage("its file cannot be read everywhere");
         }
         self.disk.read_failed("read a container", error)

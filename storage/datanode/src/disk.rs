@@ -13,7 +13,7 @@
 //! disk out of service until the process ends; only a few failed reads are tolerated. After an
 //! error it is unknown what the disk holds. Finding out means reading all of it past the page
 //! cache, which the next start does. Errors that say nothing about the disk
-//! (`platform::disk::is_of_process`) must therefore never count.
+//! (`platform::disk::is_process_error`) must therefore never count.
 //!
 //! Invariant: once [`Disk::is_failed`] is true, no write to this disk is answered with success.
 //!
@@ -38,8 +38,8 @@ use crate::file_cache::FileCache;
 use crate::group_commit::CommitQueue;
 use crate::identity::{IDENTITY_NAME, Identity};
 use crate::index::{Index, IndexBatch};
-use platform::actor::{self, Ended};
-use platform::disk::{DiskIo, OpenMode, Room, is_of_process};
+use platform::actor::{self, ActorExit};
+use platform::disk::{DiskIo, DiskSpace, OpenMode, is_process_error};
 
 /// Name of the index file.
 pub(crate) const INDEX_NAME: &str = "index.redb";
@@ -133,7 +133,7 @@ impl Disk {
         files: Arc<FileCache>,
         changes: Arc<Changes>,
         config: &DatanodeConfig,
-        room: Room,
+        room: DiskSpace,
         identity: &Identity,
     ) -> Arc<Self> {
         let (keeper, keeper_inbox) = mpsc::channel(KEEPER_QUEUE);
@@ -167,7 +167,7 @@ impl Disk {
     }
 
     /// Starts the disk's loops. Call it once, inside a runtime.
-    pub(crate) fn start(self: &Arc<Self>) -> io::Result<Vec<Ended>> {
+    pub(crate) fn start(self: &Arc<Self>) -> io::Result<Vec<ActorExit>> {
         let inboxes = self.inboxes.lock().take().zip(self.commits.take_inbox());
         let (inboxes, commits) =
             inboxes.ok_or_else(|| io::Error::other("a disk is started once"))?;
@@ -237,7 +237,7 @@ impl Disk {
     /// Handles a failed read. A bad sector only loses what is stored there. A disk that does not
     /// respond at all, or has many bad sectors, leaves service.
     pub(crate) fn read_failed(&self, doing: &str, error: io::Error) -> BlockError {
-        if is_of_process(&error) {
+        if is_process_error(&error) {
             return BlockError::Short(error);
         }
         let count = self.read_errors.fetch_add(1, Ordering::Relaxed) + 1;
@@ -273,7 +273,7 @@ impl Disk {
             Ok(bytes) if bytes == self.identity => {}
             Ok(_) => self.fail("look at the disk", &"its identity is not what it was"),
             // This says nothing about the disk. The next probe will tell.
-            Err(error) if is_of_process(&error) => {}
+            Err(error) if is_process_error(&error) => {}
             Err(error) => self.fail("look at the disk", &error),
         }
     }
@@ -299,30 +299,30 @@ impl Disk {
     }
 
     /// Returns size and free space. A disk that cannot tell them leaves service.
-    pub(crate) fn room(&self) -> Result<Room, BlockError> {
-        self.io.room().map_err(|error| self.io_failed("ask for free space", error))
+    pub(crate) fn space(&self) -> Result<DiskSpace, BlockError> {
+        self.io.space().map_err(|error| self.io_failed("ask for free space", error))
     }
 
     /// Returns whether the reserve stays free if `bytes` more are used.
     pub(crate) fn has_room(&self, bytes: u64) -> Result<bool, BlockError> {
-        Ok(self.room()?.available >= bytes + self.reserve)
+        Ok(self.space()?.available >= bytes + self.reserve)
     }
 
     /// Returns an error if there may be too little space for the index. Removes the ballast first
     /// if that is needed.
     pub(crate) fn check_index_room(&self) -> Result<(), BlockError> {
-        if self.room()?.available >= INDEX_ROOM_BYTES {
+        if self.space()?.available >= INDEX_ROOM_BYTES {
             return Ok(());
         }
         if self.io.remove(BALLAST_NAME).is_ok() {
             tracing::warn!(disk = %self.io.name(), "disk is full: its ballast was given to the index");
         }
-        if self.room()?.available >= INDEX_ROOM_BYTES { Ok(()) } else { Err(BlockError::DiskFull) }
+        if self.space()?.available >= INDEX_ROOM_BYTES { Ok(()) } else { Err(BlockError::DiskFull) }
     }
 
     /// Creates the ballast again once there is plenty of free space.
     pub(crate) fn restore_ballast(&self) {
-        let Ok(room) = self.room() else { return };
+        let Ok(room) = self.space() else { return };
         let bytes = BALLAST_BYTES.min(room.capacity / 64);
         let is_scarce = room.available < self.reserve + 2 * bytes;
         if self.is_failed() || is_scarce || self.io.open(BALLAST_NAME, OpenMode::Existing).is_ok() {
@@ -337,7 +337,7 @@ impl Disk {
 
     /// Returns the free space that blocks may still take. SCM places containers by this number.
     pub(crate) fn available_for_blocks(&self) -> u64 {
-        let room = if self.is_failed() { None } else { self.room().ok() };
+        let room = if self.is_failed() { None } else { self.space().ok() };
         room.map_or(0, |room| room.available.saturating_sub(self.reserve))
     }
 

@@ -7,7 +7,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use platform::disk::is_of_process;
+use platform::disk::is_process_error;
 use wire::block::TokenError;
 use wire::ids::{BlockId, ClusterId, ContainerId, DatanodeId};
 use wire::status::{Failure, Status};
@@ -133,7 +133,7 @@ impl OpenError {
     /// open no more files make the start fail.
     pub(crate) fn is_of_one_disk(&self) -> bool {
         if let Self::Unreachable { source, .. } | Self::Io { source, .. } = self
-            && is_of_process(source)
+            && is_process_error(source)
         {
             return false;
         }
@@ -235,7 +235,7 @@ impl BlockError {
     pub fn from_io(error: io::Error) -> Self {
         if is_full(&error) {
             Self::DiskFull
-        } else if is_of_process(&error) {
+        } else if is_process_error(&error) {
             Self::Short(error)
         } else {
             Self::Io(error)

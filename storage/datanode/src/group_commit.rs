@@ -246,7 +246,7 @@ mod tests {
     use crate::layout::LAYOUT_CURRENT;
     use crate::open::{LeftOut, create_container, open_disks};
     use platform::disk::{DiskIo, OpenMode};
-    use platform::simulated::{Faults, SimulatedDisk};
+    use platform::simulated::{DiskFaults, SimulatedDisk};
 
     /// Opens a disk without its loops, so that the test runs the commits.
     fn disk_and_container(simulated: &SimulatedDisk) -> (Arc<Disk>, Arc<Container>) {
@@ -369,7 +369,7 @@ mod tests {
         let mut first: Vec<Answer> = (0..3).map(|local| push(&disk, &container, local)).collect();
         let batch = take(&disk).unwrap();
         let mut waiting: Vec<Answer> = (3..6).map(|local| push(&disk, &container, local)).collect();
-        simulated.set_faults(Faults { next_sync_fails: true, ..Faults::default() });
+        simulated.set_faults(DiskFaults { next_sync_fails: true, ..DiskFaults::default() });
         let before = simulated.sync_count();
         commit_batch(&disk, batch, Vec::new());
         assert!(disk.is_failed());

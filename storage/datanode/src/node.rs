@@ -27,7 +27,7 @@ use crate::layout::LAYOUT_CURRENT;
 use crate::metrics;
 use crate::open::{LeftOut, create_container, open_disks};
 use crate::verify::ReadBacks;
-use platform::actor::Ended;
+use platform::actor::ActorExit;
 use platform::disk::{Directory, DiskIo};
 use platform::{task, worker};
 
@@ -76,7 +76,7 @@ pub(crate) struct Node {
     /// The highest term of an SCM leader that has sent a command.
     pub(crate) term: AtomicU64,
     pub(crate) is_stopping: AtomicBool,
-    loops: Mutex<Vec<Ended>>,
+    loops: Mutex<Vec<ActorExit>>,
     pub(crate) tasks: Mutex<Vec<tokio::task::JoinHandle<()>>>,
 }
 
@@ -321,7 +321,7 @@ impl Node {
 
     pub(crate) fn emptiest_disk(&self) -> Result<Arc<Disk>, BlockError> {
         let healthy = self.disks.iter().filter(|disk| !disk.is_failed());
-        let with_room = healthy.filter_map(|disk| Some((disk.room().ok()?.available, disk)));
+        let with_room = healthy.filter_map(|disk| Some((disk.space().ok()?.available, disk)));
         with_room
             .max_by_key(|(available, _)| *available)
             .map(|(_, disk)| disk.clone())
@@ -474,7 +474,7 @@ impl Node {
             .disks
             .iter()
             .map(|disk| {
-                let room = disk.room().ok();
+                let room = disk.space().ok();
                 DiskReport {
                     path: disk.io.name(),
                     capacity_bytes: room.map_or(0, |room| room.capacity),

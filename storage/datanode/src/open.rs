@@ -40,7 +40,7 @@ use crate::layout::{LAYOUT_CURRENT, layout};
 use crate::members;
 use crate::metrics;
 use crate::recovery::{Scan, scan};
-use platform::disk::{BlockFile, DiskIo, OpenMode, is_of_process};
+use platform::disk::{BlockFile, DiskIo, OpenMode, is_process_error};
 
 /// The name that an index gets if it could not be opened because of damage.
 const INDEX_DAMAGED_NAME: &str = "index.damaged";
@@ -279,7 +279,7 @@ fn open_disk(
         io.remove(CLEAN_NAME).and_then(|()| io.sync_names()).map_err(failed)?;
     }
     let index_failed = |error: IndexError| index_failure(&*io, error);
-    let room = io.room().map_err(failed)?;
+    let room = io.space().map_err(failed)?;
     let tombstones = index.tombstones().map_err(index_failed)?;
     let disk = Disk::new(io.clone(), index, files.clone(), changes.clone(), config, room, identity);
     if let Err(error) = disk.check_index_room() {
@@ -421,7 +421,7 @@ fn recover_container(
     let file = io.open(&file_name(id), OpenMode::Existing).map_err(failed)?;
     let mut is_unreadable = false;
     let mut read_page = |offset| match file.read_at(offset, PAGE_BYTES as usize) {
-        Err(error) if !is_of_process(&error) => {
+        Err(error) if !is_process_error(&error) => {
             tracing::error!(container = %id, offset, %error, "a container file cannot be read everywhere");
             is_unreadable = true;
             Ok(Vec::new())

@@ -23,7 +23,7 @@ use crate::container::{Container, Pinned};
 use crate::error::BlockError;
 use crate::extent::decode_crcs;
 use crate::metrics;
-use platform::disk::is_of_process;
+use platform::disk::is_process_error;
 use platform::task;
 
 /// Maximum size of an extent that is read at once.
@@ -107,7 +107,7 @@ impl Reader {
         container.disk.check(container.id())?;
         let bytes = container.file()?.read_at(offset, length).map_err(|error| {
             // An error such as a lack of memory says nothing about the block.
-            if !is_of_process(&error) {
+            if !is_process_error(&error) {
                 container.found_damaged_block(self.pinned.local, "its bytes cannot be read");
             }
             container.read_failed(error)

@@ -29,7 +29,7 @@ use wire::limits::CHUNK_BYTES;
 use crate::extent::{ContainerHeader, ExtentHeader, PAGE_BYTES, decode_crcs};
 use crate::index::Extent;
 use crate::layout::ContainerLayout;
-use platform::disk::{BlockFile, is_of_process};
+use platform::disk::{BlockFile, is_process_error};
 
 /// Number of bytes examined per read.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -143,7 +143,7 @@ pub fn scan(
 impl Scan {
     fn note_unreadable(&mut self, error: io::Error) -> io::Result<()> {
         self.unreadable += 1;
-        if self.unreadable > UNREADABLE_PAGES_MAX || is_of_process(&error) {
+        if self.unreadable > UNREADABLE_PAGES_MAX || is_process_error(&error) {
             Err(error)
         } else {
             Ok(())

@@ -463,7 +463,7 @@ fn a_full_disk_fails_the_copy_and_nothing_else() {
         let (source, _) = source().await;
         let disk = SimulatedDisk::new(1 << 28);
         let target = target_on(disk, &service(&source)).await;
-        let room = target.disk.room().unwrap();
+        let room = target.disk.space().unwrap();
         target.disk.set_capacity(room.capacity - room.available + (3 << 20));
         target.scm.command(vec![copy_command(&target, COPY, 0)]);
         condition(&target, ReplicaCondition::CopyFailed).await;

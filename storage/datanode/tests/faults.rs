@@ -13,7 +13,7 @@ use client::service::{DatanodeService, Datanodes};
 use datanode::{Datanode, DatanodeConfig, OpenError};
 use futures_util::StreamExt;
 use platform::disk::DiskIo;
-use platform::simulated::{Faults, SimulatedDisk};
+use platform::simulated::{DiskFaults, SimulatedDisk};
 use rig::{FakeScm, NEWEST, Rig, pattern, simulated};
 use wire::chunk::ChunkRun;
 use wire::ids::{ClusterId, ContainerId, Generation, LocalId};
@@ -82,7 +82,7 @@ fn a_block_takes_space_as_its_bytes_arrive() {
     simulated(1, async {
         let mut rig = Rig::on(SimulatedDisk::new(32 * MIB), |_| {}).await;
         let small = rig.write(1, 0, b"small").await.unwrap();
-        let free = || rig.disk.room().unwrap().available;
+        let free = || rig.disk.space().unwrap().available;
         let before = free();
 
         // A block announces 20 MiB and stalls after the first.
@@ -136,12 +136,12 @@ fn an_index_that_cannot_be_read_is_not_made_again() {
         rig.disk.make_readable();
 
         // A full disk is not damage either, and the message says what to do.
-        rig.disk.set_faults(Faults { has_no_room: true, ..Faults::default() });
+        rig.disk.set_faults(DiskFaults { has_no_space: true, ..DiskFaults::default() });
         let refused = reopen(&mut rig, &[]).await.unwrap_err();
         assert!(matches!(refused, OpenError::Full { .. }), "{refused}");
         assert!(!names(&rig.disk).contains(&"index.damaged".to_owned()));
         rig.disk.kill();
-        rig.disk.set_faults(Faults::default());
+        rig.disk.set_faults(DiskFaults::default());
 
         rig.reopen().await;
         assert_eq!(rig.report_of(1).unwrap().deletion_done, 1);
@@ -222,7 +222,7 @@ fn deletions_out_of_turn_and_without_room_change_nothing() {
         let before = rig.report_of(1).unwrap();
         assert_eq!((before.deletion_done, before.block_count, before.used_bytes), (0, 1, 9000));
         rig.disk.remove("ballast").ok();
-        let room = rig.disk.room().unwrap();
+        let room = rig.disk.space().unwrap();
         rig.disk.set_capacity(room.capacity - room.available);
         rig.command(1, delete(1)).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -247,7 +247,7 @@ fn a_disk_that_does_not_work_is_left_out_of_the_start() {
         rig.datanode.shutdown().await;
         rig.disk.kill();
         two.kill();
-        two.set_faults(Faults { reads_fail: true, ..Faults::default() });
+        two.set_faults(DiskFaults { reads_fail: true, ..DiskFaults::default() });
         let id = rig.datanode.id();
         reopen(&mut rig, &[&two]).await.unwrap();
         assert_eq!(rig.datanode.id(), id);
@@ -270,7 +270,7 @@ fn a_disk_that_does_not_work_is_left_out_of_the_start() {
         // Without any working disk the start is refused, and the error gives the reason.
         rig.datanode.shutdown().await;
         rig.disk.kill();
-        rig.disk.set_faults(Faults { reads_fail: true, ..Faults::default() });
+        rig.disk.set_faults(DiskFaults { reads_fail: true, ..DiskFaults::default() });
         let refused = reopen(&mut rig, &[&two]).await.unwrap_err();
         assert!(matches!(refused, OpenError::Io { .. }), "{refused}");
         rig.disk.kill();
@@ -281,8 +281,8 @@ fn a_disk_that_does_not_work_is_left_out_of_the_start() {
         assert!(matches!(refused, OpenError::Io { .. }), "{refused}");
         assert!(names(&empty).is_empty());
         rig.disk.kill();
-        rig.disk.set_faults(Faults::default());
-        two.set_faults(Faults::default());
+        rig.disk.set_faults(DiskFaults::default());
+        two.set_faults(DiskFaults::default());
         reopen(&mut rig, &[&two]).await.unwrap();
         assert!(rig.report_of(one_id).is_some() && rig.report_of(two_id).is_some());
     });
@@ -332,12 +332,12 @@ fn replicas_of_a_disk_that_fails_are_reported_lost_and_others_go_on() {
             let lost = rig.write(two_id, 1, &pattern(two_id, 300_000)).await.unwrap();
             match fault {
                 "sync" => {
-                    two.set_faults(Faults { next_sync_fails: true, ..Faults::default() });
+                    two.set_faults(DiskFaults { next_sync_fails: true, ..DiskFaults::default() });
                     assert!(rig.write(two_id, 2, b"never acknowledged").await.is_err());
                 }
                 "gone" => two.set_gone(true),
                 _ => {
-                    two.set_faults(Faults { reads_fail: true, ..Faults::default() });
+                    two.set_faults(DiskFaults { reads_fail: true, ..DiskFaults::default() });
                     assert!(rig.read(&lost, 0, 1).await.is_err());
                 }
             }
@@ -377,12 +377,12 @@ fn a_process_without_open_files_keeps_its_disks_and_replicas() {
         }
         // Only the last opened file of a sealed container stays open.
         rig.restart(true).await;
-        rig.disk.set_faults(Faults { has_no_files: true, ..Faults::default() });
+        rig.disk.set_faults(DiskFaults { has_no_files: true, ..DiskFaults::default() });
         // Long enough for several probes of the disk.
         tokio::time::sleep(Duration::from_secs(30)).await;
         assert_eq!(rig.read(&kept, 0, 9000).await.unwrap_err().status, Status::NotReady);
         assert_eq!(rig.write(3, 1, b"new").await.unwrap_err().status, Status::NotReady);
-        rig.disk.set_faults(Faults::default());
+        rig.disk.set_faults(DiskFaults::default());
         assert_eq!(rig.read(&kept, 0, 9000).await.unwrap(), data);
         rig.write(3, 1, b"new").await.unwrap();
         assert!(!rig.datanode.report().0[0].is_failed && !rig.report_of(1).unwrap().is_unhealthy);
@@ -391,7 +391,7 @@ fn a_process_without_open_files_keeps_its_disks_and_replicas() {
         // disk.
         rig.datanode.shutdown().await;
         rig.disk.kill();
-        rig.disk.set_faults(Faults { has_no_files: true, ..Faults::default() });
+        rig.disk.set_faults(DiskFaults { has_no_files: true, ..DiskFaults::default() });
         let refused = reopen(&mut rig, &[&SimulatedDisk::new(1 << 28)]).await.unwrap_err();
         assert!(matches!(refused, OpenError::Io { .. }), "{refused}");
     });
@@ -403,9 +403,9 @@ fn a_lack_of_memory_marks_no_block_as_damaged() {
         let rig = Rig::new().await;
         let data = pattern(1, 300_000);
         let kept = rig.write(1, 1, &data).await.unwrap();
-        rig.disk.set_faults(Faults { has_no_memory: true, ..Faults::default() });
+        rig.disk.set_faults(DiskFaults { has_no_memory: true, ..DiskFaults::default() });
         assert_eq!(rig.read(&kept, 0, 300_000).await.unwrap_err().status, Status::NotReady);
-        rig.disk.set_faults(Faults::default());
+        rig.disk.set_faults(DiskFaults::default());
         let report = rig.report_of(1).unwrap();
         assert!(!report.is_unhealthy && report.unreadable.is_empty(), "{report:?}");
         assert_eq!(rig.read(&kept, 0, 300_000).await.unwrap(), data);
@@ -514,7 +514,7 @@ fn a_replica_copied_anew_beats_the_one_on_a_disk_that_comes_back() {
         let entry = source.write(two_id, 1, &data).await.unwrap();
         source.command(two_id, DatanodeAction::Close).await;
         source.until(|rig| rig.report_of(two_id).unwrap().is_sealed).await;
-        two.set_faults(Faults { next_sync_fails: true, ..Faults::default() });
+        two.set_faults(DiskFaults { next_sync_fails: true, ..DiskFaults::default() });
         assert!(rig.write(two_id, 2, b"never acknowledged").await.is_err());
         is_told(&rig, two_id, ReplicaCondition::Lost).await;
         let address = wire::block::DatanodeAddress { id: source.datanode.id(), address: None };
@@ -536,7 +536,7 @@ fn a_replica_copied_anew_beats_the_one_on_a_disk_that_comes_back() {
             rig.datanode.shutdown().await;
             rig.disk.kill();
             two.kill();
-            two.set_faults(Faults::default());
+            two.set_faults(DiskFaults::default());
             reopen(&mut rig, &[&two]).await.unwrap();
             let reports: Vec<_> = rig.datanode.report().1;
             let of_it: Vec<_> =

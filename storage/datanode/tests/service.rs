@@ -499,8 +499,10 @@ async fn commands_of_old_leaders_and_other_generations_do_nothing() {
 async fn a_failed_sync_takes_the_disk_out_before_anyone_is_answered() {
     let rig = Rig::new().await;
     let entry = rig.write(1, 1, b"before").await.unwrap();
-    rig.disk
-        .set_faults(platform::simulated::Faults { next_sync_fails: true, ..Default::default() });
+    rig.disk.set_faults(platform::simulated::DiskFaults {
+        next_sync_fails: true,
+        ..Default::default()
+    });
     assert_eq!(rig.write(1, 2, b"lost").await.unwrap_err().status, Status::Internal);
     assert!(rig.datanode.report().0[0].is_failed);
     let syncs = rig.disk.sync_count();
@@ -542,7 +544,7 @@ fn a_disk_that_others_have_filled_still_deletes() {
             entries.push(rig.write(1, local, &[3; 100_000]).await.unwrap());
         }
         rig.until(|rig| rig.disk.contents("ballast").is_some_and(|bytes| !bytes.is_empty())).await;
-        let room = rig.disk.room().unwrap();
+        let room = rig.disk.space().unwrap();
         let used = room.capacity - room.available;
         rig.disk.set_capacity(used);
         let blocks = entries[..19].iter().map(|entry| entry.block.local).collect();

@@ -16,7 +16,7 @@ pub struct ScmConfig {
     /// A disk to use in place of `dir`, for simulated machines.
     pub disk: Option<Arc<dyn DiskIo>>,
     /// This replica's place in SCM's group.
-    pub place: consensus::Place,
+    pub place: consensus::ReplicaConfig,
     /// The registry of the node, in which the workers run.
     pub workers: Arc<Workers>,
     /// The id of the cluster. Datanodes of other clusters are refused.
@@ -74,7 +74,7 @@ impl ScmConfig {
         Self {
             dir,
             disk: None,
-            place: consensus::Place::default(),
+            place: consensus::ReplicaConfig::default(),
             workers: Arc::default(),
             cluster,
             container_bytes_max: 5 << 30,

@@ -18,7 +18,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use consensus::{Priority, ReadView, Rows, StoreError, Terms};
+use consensus::{LeaderTerms, Priority, ReadView, Rows, StoreError};
 use parking_lot::Mutex;
 use platform::worker::{self, Progress, Spec, Worker};
 use tokio::sync::Notify;
@@ -109,7 +109,7 @@ impl Leader {
 }
 
 /// Runs the workers whenever this replica leads, until SCM is stopped or dropped.
-pub(crate) async fn follow(scm: Weak<Scm>, mut terms: Terms) {
+pub(crate) async fn follow(scm: Weak<Scm>, mut terms: LeaderTerms) {
     while let Some(term) = terms.begun().await {
         let Some(leading) = scm.upgrade() else { return };
         let leader = leading.leader_of(term);

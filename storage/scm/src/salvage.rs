@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use consensus::{OpenError, Stopped, StoreError};
+use consensus::{OfflineReplica, OpenError, StoreError};
 use wire::block::Replication;
 use wire::clock;
 use wire::ids::{ContainerId, DatanodeId};
@@ -26,7 +26,7 @@ use crate::state::{FIRST_GENERATION, ScmState};
 const NUMBERS_SKIPPED: u64 = 1 << 20;
 
 /// A stopped SCM, which no process has open.
-pub struct StoppedScm(Stopped);
+pub struct StoppedScm(OfflineReplica);
 
 impl StoppedScm {
     /// Reads SCM's directory as a start does. Blocking.
@@ -34,7 +34,7 @@ impl StoppedScm {
     /// # Errors
     /// Says what the operator can do.
     pub fn open(config: &ScmConfig) -> Result<Self, OpenError> {
-        Ok(Self(Stopped::open::<ScmState>(&group_config(config)?)?))
+        Ok(Self(OfflineReplica::open::<ScmState>(&group_config(config)?)?))
     }
 
     /// Returns what is wrong with the log. None if SCM can start as it is.

@@ -20,7 +20,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::service::ScmService;
 use consensus::{
-    BackupInfo, Follower, Group, GroupConfig, Leadership, OpenError, PeerEndpoint, Priority,
+    BackupInfo, Group, GroupConfig, LeaderTask, Leadership, OpenError, PeerEndpoint, Priority,
     ProposeError, ReadError, ReadView, RestoreError, SnapshotStream,
 };
 use parking_lot::RwLock;
@@ -63,7 +63,7 @@ pub struct Scm {
     leadership: watch::Receiver<Leadership>,
     /// What the leader knows, of the term that this replica leads or led last.
     leader: RwLock<Arc<Leader>>,
-    follower: Follower,
+    follower: LeaderTask,
 }
 
 pub(crate) fn group_config(config: &ScmConfig) -> Result<GroupConfig, OpenError> {
@@ -113,7 +113,7 @@ impl Scm {
             group,
             config,
             clock,
-            follower: Follower::default(),
+            follower: LeaderTask::default(),
         });
         let weak = Arc::downgrade(&scm);
         scm.follower.start(scm.leadership.clone(), |terms| leader::follow(weak, terms));

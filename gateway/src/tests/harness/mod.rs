@@ -268,11 +268,14 @@ impl<'a> Call<'a> {
                     self.access_key
                 );
                 let unsigned = build(self.method, &format!("{uri}x"), &headers).into_parts().0;
-                let presented =
-                    auth::parse(&unsigned, wire::clock::now_ms(), &auth::Settings::default());
+                let presented = auth::parse(
+                    &unsigned,
+                    wire::clock::now_ms(),
+                    &auth::SignatureSettings::default(),
+                );
                 // A request that Signature Version 2 cannot sign is sent with a wrong signature.
                 let signature = match presented {
-                    Ok(auth::Presented::V2(presented)) => {
+                    Ok(auth::UnverifiedSignature::V2(presented)) => {
                         let string = &presented.strings_to_sign(&unsigned, None)[0];
                         let signature =
                             auth::sign_v2(&auth::SecretKey::new(self.secret.clone()), string);

@@ -63,7 +63,7 @@ type Order = fn(Ordering) -> bool;
 
 /// What an operator compares, without the wanted values.
 #[derive(Debug, Clone, Copy)]
-enum Operator {
+enum ConditionOperator {
     Text(MatchStyle),
     Arn,
     Number(Order),
@@ -108,15 +108,15 @@ impl Condition {
             Some(name) => (name, true),
             None => (name, false),
         };
-        let (kind, is_negated) = Operator::parse(name).ok_or_else(unknown)?;
-        if matches!(kind, Operator::Null) && (set.is_some() || if_exists) {
+        let (kind, is_negated) = ConditionOperator::parse(name).ok_or_else(unknown)?;
+        if matches!(kind, ConditionOperator::Null) && (set.is_some() || if_exists) {
             return Err(unknown());
         }
 
         let refuse = |message| PolicyError::new(message).with_detail(key);
         let key = ConditionKey::parse(key)
             .ok_or_else(|| refuse("Policy has an invalid condition key"))?;
-        if key.has_many_values() && set.is_none() && !matches!(kind, Operator::Null) {
+        if key.has_many_values() && set.is_none() && !matches!(kind, ConditionOperator::Null) {
             return Err(refuse(
                 "A condition key with several values needs the operator ForAllValues or \
                  ForAnyValue",
@@ -125,7 +125,7 @@ impl Condition {
 
         let wanted: Vec<String> = wanted.iter().map(|text| key.canonical(text)).collect();
         let test = Comparison::parse(kind, &wanted, has_variables).ok_or_else(|| match kind {
-            Operator::Address => PolicyError::new("Invalid IP address in Conditions"),
+            ConditionOperator::Address => PolicyError::new("Invalid IP address in Conditions"),
             _ => PolicyError::new(format!("Invalid value in Conditions for operator {operator}")),
         })?;
 
@@ -195,7 +195,7 @@ impl Condition {
     }
 }
 
-impl Operator {
+impl ConditionOperator {
     /// Returns the operator and whether it is negated.
     fn parse(name: &str) -> Option<(Self, bool)> {
         let (number, time) = (Self::Number, Self::Time);
@@ -231,22 +231,26 @@ impl Operator {
 }
 
 impl Comparison {
-    fn parse(operator: Operator, wanted: &[String], has_variables: bool) -> Option<Self> {
+    fn parse(operator: ConditionOperator, wanted: &[String], has_variables: bool) -> Option<Self> {
         fn all<T>(wanted: &[String], parse: impl Fn(&str) -> Option<T>) -> Option<Vec<T>> {
             wanted.iter().map(|text| parse(text)).collect()
         }
 
         Some(match operator {
-            Operator::Text(style) => {
+            ConditionOperator::Text(style) => {
                 Self::Text(all(wanted, |text| Pattern::parse(text, style, has_variables))?)
             }
-            Operator::Arn => Self::Arn(all(wanted, |text| parse_arn(text, has_variables))?),
-            Operator::Number(order) => Self::Number(order, all(wanted, parse_number)?),
-            Operator::Time(order) => Self::Time(order, all(wanted, parse_time)?),
-            Operator::Bool => Self::Bool(all(wanted, parse_bool)?),
-            Operator::Null => Self::Null(all(wanted, parse_bool)?),
-            Operator::Binary => Self::Binary(all(wanted, |text| STANDARD.decode(text).ok())?),
-            Operator::Address => Self::Address(all(wanted, parse_network)?),
+            ConditionOperator::Arn => {
+                Self::Arn(all(wanted, |text| parse_arn(text, has_variables))?)
+            }
+            ConditionOperator::Number(order) => Self::Number(order, all(wanted, parse_number)?),
+            ConditionOperator::Time(order) => Self::Time(order, all(wanted, parse_time)?),
+            ConditionOperator::Bool => Self::Bool(all(wanted, parse_bool)?),
+            ConditionOperator::Null => Self::Null(all(wanted, parse_bool)?),
+            ConditionOperator::Binary => {
+                Self::Binary(all(wanted, |text| STANDARD.decode(text).ok())?)
+            }
+            ConditionOperator::Address => Self::Address(all(wanted, parse_network)?),
         })
     }
 
@@ -355,7 +359,7 @@ mod tests {
     use super::*;
     use crate::action::Action;
     use crate::policy::testing::question;
-    use crate::question::{Listing, Question};
+    use crate::question::{AccessQuery, ListingArguments};
     use wire::om::KeySettings;
 
     fn condition(operator: &str, key: &str, wanted: &[&str]) -> Condition {
@@ -365,8 +369,8 @@ mod tests {
 
     /// Judges a condition on `s3:prefix` with this value.
     fn holds(operator: &str, wanted: &[&str], prefix: Option<&str>) -> bool {
-        let listing = Listing { prefix, ..Listing::default() };
-        let question = Question { listing, ..question(Action::ListBucket) };
+        let listing = ListingArguments { prefix, ..ListingArguments::default() };
+        let question = AccessQuery { listing, ..question(Action::ListBucket) };
         condition(operator, "s3:prefix", wanted)
             .holds(&PolicyContext { question: &question, owner: None }, &WorkBudget::default())
     }
@@ -375,7 +379,7 @@ mod tests {
     fn holds_for_tags(operator: &str, wanted: &[&str], tags: &[&str]) -> bool {
         let tags = tags.iter().map(|tag| ((*tag).to_owned(), String::new())).collect();
         let settings = KeySettings { tags, ..KeySettings::default() };
-        let question = Question { settings: Some(&settings), ..question(Action::PutObject) };
+        let question = AccessQuery { settings: Some(&settings), ..question(Action::PutObject) };
         let context = PolicyContext { question: &question, owner: None };
         condition(operator, "s3:RequestObjectTagKeys", wanted)
             .holds(&context, &WorkBudget::default())

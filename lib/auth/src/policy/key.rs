@@ -14,8 +14,8 @@ use wire::om::{CLUSTER_ENCRYPTION_KEY, DataKeyHolder, Permission, RetentionMode,
 
 use super::value::ConditionValue;
 use crate::action::{Action, ActionSet};
-use crate::question::{Question, Requester};
-use crate::verified::Scheme;
+use crate::question::{AccessQuery, Requester};
+use crate::verified::SignatureScheme;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// What a listing without `max-keys` means.
@@ -125,7 +125,7 @@ const LISTS: [Action; 2] = [Action::ListBucket, Action::ListBucketVersions];
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PolicyContext<'a> {
     /// The question.
-    pub(crate) question: &'a Question<'a>,
+    pub(crate) question: &'a AccessQuery<'a>,
     /// The canonical id of the bucket's owner.
     pub(crate) owner: Option<&'a str>,
 }
@@ -420,10 +420,10 @@ impl ConditionKey {
 
     fn value<'a>(
         &self,
-        question: &'a Question<'a>,
+        question: &'a AccessQuery<'a>,
         owner: Option<&'a str>,
     ) -> Option<ConditionValue<'a>> {
-        let Question { conditions, writing, .. } = question;
+        let AccessQuery { conditions, writing, .. } = question;
         // A value that is no text still counts, or a client could make it unseen.
         let text = |bytes: &'a [u8]| ConditionValue::Text(String::from_utf8_lossy(bytes));
         let user_id = question.requester.user_id();
@@ -510,15 +510,19 @@ impl ConditionKey {
             RequestAttribute::Owner => ConditionValue::of_text(owner?),
             RequestAttribute::AuthType => {
                 ConditionValue::of_text(match conditions.signature?.scheme {
-                    Scheme::HeaderV4 | Scheme::HeaderV2 => "REST-HEADER",
-                    Scheme::QueryV4 | Scheme::QueryV2 => "REST-QUERY-STRING",
-                    Scheme::FormV4 | Scheme::FormV2 => "POST",
+                    SignatureScheme::HeaderV4 | SignatureScheme::HeaderV2 => "REST-HEADER",
+                    SignatureScheme::QueryV4 | SignatureScheme::QueryV2 => "REST-QUERY-STRING",
+                    SignatureScheme::FormV4 | SignatureScheme::FormV2 => "POST",
                 })
             }
             RequestAttribute::SignatureVersion => {
                 ConditionValue::of_text(match conditions.signature?.scheme {
-                    Scheme::HeaderV4 | Scheme::QueryV4 | Scheme::FormV4 => "AWS4-HMAC-SHA256",
-                    Scheme::HeaderV2 | Scheme::QueryV2 | Scheme::FormV2 => "AWS",
+                    SignatureScheme::HeaderV4
+                    | SignatureScheme::QueryV4
+                    | SignatureScheme::FormV4 => "AWS4-HMAC-SHA256",
+                    SignatureScheme::HeaderV2
+                    | SignatureScheme::QueryV2
+                    | SignatureScheme::FormV2 => "AWS",
                 })
             }
             RequestAttribute::SignatureAge => ConditionValue::Number(
@@ -656,7 +660,8 @@ mod tests {
 
     #[test]
     fn strangers_have_no_name() {
-        let anonymous = Question { requester: Requester::Anonymous, ..question(Action::GetObject) };
+        let anonymous =
+            AccessQuery { requester: Requester::Anonymous, ..question(Action::GetObject) };
         let context = PolicyContext { question: &anonymous, owner: Some("owner") };
         for key in ["aws:username", "aws:userid", "aws:PrincipalArn", "aws:PrincipalAccount"] {
             assert_eq!(value(key, &context), None, "{key}");
@@ -668,18 +673,18 @@ mod tests {
     fn what_the_question_does_not_say_is_unknown() {
         let known = question(Action::PutObjectTagging);
         let (object, settings) = ("s3:ExistingObjectTag/team", "s3:RequestObjectTagKeys");
-        let is_unknown = |key: &str, question: &Question<'_>| {
+        let is_unknown = |key: &str, question: &AccessQuery<'_>| {
             ConditionKey::parse(key).unwrap().is_unknown(&PolicyContext { question, owner: None })
         };
 
         assert!(!is_unknown(object, &known) && !is_unknown(settings, &known));
-        assert!(is_unknown(object, &Question { object: None, ..known }));
-        assert!(!is_unknown(settings, &Question { object: None, ..known }));
-        assert!(is_unknown(settings, &Question { settings: None, ..known }));
+        assert!(is_unknown(object, &AccessQuery { object: None, ..known }));
+        assert!(!is_unknown(settings, &AccessQuery { object: None, ..known }));
+        assert!(is_unknown(settings, &AccessQuery { settings: None, ..known }));
         // The action has no such key, so it is missing and not unknown.
         assert!(!is_unknown(
             settings,
-            &Question { action: Action::GetObject, settings: None, ..known }
+            &AccessQuery { action: Action::GetObject, settings: None, ..known }
         ));
     }
 

@@ -30,7 +30,7 @@ use super::json::Json;
 use super::key::ConditionKey;
 use super::pattern::{MatchStyle, Pattern, like};
 use super::statement::{Effect, PolicyElement, Principal, Resource, Statement};
-use crate::action::{Action, ActionSet, CONTROL_ACTIONS, Scope};
+use crate::action::{Action, ActionScope, ActionSet, CONTROL_ACTIONS};
 use crate::error::clip;
 
 /// Maximum size of a policy in bytes, as on AWS.
@@ -55,13 +55,13 @@ const FIELDS: [&str; 9] = [
 
 /// The actions on buckets and objects, with their names in lower case.
 static ACTIONS: LazyLock<Vec<(Action, String)>> = LazyLock::new(|| {
-    let actions = Action::ALL.iter().filter(|action| action.scope() != Scope::Service);
+    let actions = Action::ALL.iter().filter(|action| action.scope() != ActionScope::Service);
     actions.map(|action| (*action, action.name().to_ascii_lowercase())).collect()
 });
 
 /// The names of all other actions, in lower case.
 static OTHER_ACTIONS: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let of_service = Action::ALL.iter().filter(|action| action.scope() == Scope::Service);
+    let of_service = Action::ALL.iter().filter(|action| action.scope() == ActionScope::Service);
     let of_control =
         CONTROL_ACTIONS.split(' ').map(|name| format!("s3:{}", name.to_ascii_lowercase()));
     of_service.map(|action| action.name().to_ascii_lowercase()).chain(of_control).collect()
@@ -193,9 +193,9 @@ fn parse_statement(
     let has_bucket = is_negated || paths.clone().any(|path| !path.contains('/'));
     let has_objects = is_negated || paths.any(|path| path.contains(['/', '*']));
     let with_resource = ActionSet::of(|action| match action.scope() {
-        Scope::Service => false,
-        Scope::Bucket => has_bucket,
-        Scope::Object => has_objects,
+        ActionScope::Service => false,
+        ActionScope::Bucket => has_bucket,
+        ActionScope::Object => has_objects,
     });
 
     let mut set = ActionSet::default();

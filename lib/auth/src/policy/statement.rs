@@ -6,7 +6,7 @@ use super::condition::{Condition, Dependence};
 use super::key::PolicyContext;
 use super::pattern::Pattern;
 use super::work::WorkBudget;
-use crate::action::{ActionSet, Scope};
+use crate::action::{ActionScope, ActionSet};
 
 /// What a statement does with the requests that it applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,7 +128,7 @@ impl Statement {
 impl Resource {
     fn matches(&self, context: &PolicyContext<'_>, work: &WorkBudget) -> bool {
         let question = context.question;
-        let key = question.key.filter(|_| question.action.scope() == Scope::Object);
+        let key = question.key.filter(|_| question.action.scope() == ActionScope::Object);
         match (self, key) {
             (Self::Bucket, key) => key.is_none(),
             (Self::Objects(pattern), Some(key)) => pattern.matches(key, context, work),

@@ -8,9 +8,11 @@ use wire::om::{
 
 use super::key::PolicyContext;
 use crate::action::Action;
-use crate::identity::Identity;
-use crate::question::{Conditions, Listing, Object, Question, Requester, Writing};
-use crate::verified::{Scheme, Signature};
+use crate::identity::UserIdentity;
+use crate::question::{
+    AccessQuery, ListingArguments, ObjectAccessInfo, RequestProperties, Requester, WriteArguments,
+};
+use crate::verified::{SignatureInfo, SignatureScheme};
 
 /// 2013-05-24T00:00:00Z
 const NOW_MS: u64 = 1_369_353_600_000;
@@ -24,9 +26,9 @@ fn tags(tags: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 /// Returns a question whose user has the id `us*r`.
-pub(crate) fn question(action: Action) -> Question<'static> {
-    Question {
-        requester: Requester::User(leak(Identity {
+pub(crate) fn question(action: Action) -> AccessQuery<'static> {
+    AccessQuery {
+        requester: Requester::User(leak(UserIdentity {
             access_key: "AK".to_owned(),
             user_id: "us*r".to_owned(),
             display_name: "User".to_owned(),
@@ -36,7 +38,7 @@ pub(crate) fn question(action: Action) -> Question<'static> {
         bucket: Some("bucket"),
         key: Some("home/file"),
         version_id: Some("version"),
-        object: Some(Object {
+        object: Some(ObjectAccessInfo {
             owner: "owner",
             acl: None,
             tags: leak(tags(&[("Team", "red"), ("team", "blue")])),
@@ -50,22 +52,25 @@ pub(crate) fn question(action: Action) -> Question<'static> {
             legal_hold: Some(true),
             acl: None,
         })),
-        listing: Listing { prefix: Some("home/"), delimiter: Some("/"), max_keys: None },
-        writing: Writing {
+        listing: ListingArguments { prefix: Some("home/"), delimiter: Some("/"), max_keys: None },
+        writing: WriteArguments {
             condition: Some(&WriteCondition::IfAbsent),
             canned_acl: Some("private"),
             grants: leak([(Permission::Read, "id=reader".to_owned())]).as_slice(),
             copy_source: Some(("source", "a b c")),
             storage_class: Some(StorageClass::Standard),
             encryption: Some(&DataKeyHolder::Cluster),
-            ..Writing::default()
+            ..WriteArguments::default()
         },
-        conditions: Conditions {
+        conditions: RequestProperties {
             // As a socket for both protocols shows an IPv4 client.
             address: Some(Ipv4Addr::new(192, 0, 2, 1).to_ipv6_mapped().into()),
             time_ms: NOW_MS,
             is_secure: true,
-            signature: Some(Signature { scheme: Scheme::QueryV4, signed_ms: Some(NOW_MS - 5_000) }),
+            signature: Some(SignatureInfo {
+                scheme: SignatureScheme::QueryV4,
+                signed_ms: Some(NOW_MS - 5_000),
+            }),
             payload: Some("UNSIGNED-PAYLOAD"),
             referer: Some(b"http://example.org/"),
             user_agent: Some(b"curl"),

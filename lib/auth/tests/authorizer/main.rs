@@ -12,8 +12,9 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use auth::{
-    Acl, Action, Conditions, Grantee, Identity, Listing, Object, Ownership, Permission, Policy,
-    PublicAccessBlock, Question, Reason, Requester, Rules, Verdict, Writing, authorize,
+    AccessQuery, AccessRules, AccessVerdict, Acl, Action, Grantee, ListingArguments,
+    ObjectAccessInfo, Ownership, Permission, Policy, PublicAccessBlock, RequestProperties,
+    Requester, UserIdentity, VerdictReason, WriteArguments, authorize,
 };
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -194,7 +195,7 @@ const CONDITIONS: &[(&str, &str, &[&str], &[&str])] = &[
 
 /// What one question is drawn from.
 struct Case {
-    identity: Option<Identity>,
+    identity: Option<UserIdentity>,
     action: Action,
     key: Option<&'static str>,
     version_id: Option<&'static str>,
@@ -223,7 +224,8 @@ impl Case {
             // enough.
             let is_about_data = ["Object", "List", "Acl", "Policy", "Multipart"];
             let is_about_data = is_about_data.iter().any(|word| action.name().contains(word));
-            if action.scope() != auth::Scope::Service && (is_about_data || random.percent(10)) {
+            if action.scope() != auth::ActionScope::Service && (is_about_data || random.percent(10))
+            {
                 break action;
             }
         };
@@ -314,7 +316,7 @@ impl Case {
         let (bucket_grants, acl) = draw_acl(random);
         let (object_grants, object_acl) = draw_acl(random);
         let object_owner = random.pick(&["", "owner", "writer", "friend"]);
-        let key = (action.scope() == auth::Scope::Object).then(|| random.pick(&KEYS));
+        let key = (action.scope() == auth::ActionScope::Object).then(|| random.pick(&KEYS));
         let (document, policy) = match random.percent(95) {
             true => draw_policy(random, action, key),
             false => (None, None),
@@ -336,7 +338,7 @@ impl Case {
             object_acl: object_grants,
         };
         Self {
-            identity: user.map(|user| Identity {
+            identity: user.map(|user| UserIdentity {
                 access_key: "AK".to_owned(),
                 user_id: user.to_owned(),
                 display_name: "owner".to_owned(),
@@ -364,13 +366,13 @@ impl Case {
 
     /// Asks the authorizer. Unless `is_complete`, it does not know the object and what the request
     /// sets.
-    fn ask(&self, is_complete: bool) -> Verdict {
-        let object = Object {
+    fn ask(&self, is_complete: bool) -> AccessVerdict {
+        let object = ObjectAccessInfo {
             owner: self.object_owner,
             acl: self.object_acl.as_ref(),
             tags: &self.object_tags,
         };
-        let question = Question {
+        let question = AccessQuery {
             requester: self.identity.as_ref().map_or(Requester::Anonymous, Requester::User),
             action: self.action,
             bucket: Some("bucket"),
@@ -378,12 +380,12 @@ impl Case {
             version_id: self.version_id,
             object: is_complete.then_some(object),
             settings: is_complete.then_some(&self.settings),
-            listing: Listing {
+            listing: ListingArguments {
                 prefix: self.prefix,
                 delimiter: None,
                 max_keys: self.max_keys.and_then(|text| text.parse().ok()),
             },
-            writing: Writing {
+            writing: WriteArguments {
                 canned_acl: self.sent.get("s3:x-amz-acl").copied(),
                 copy_source: self
                     .sent
@@ -393,19 +395,19 @@ impl Case {
                     .sent
                     .get("s3:x-amz-server-side-encryption")
                     .and(Some(&DataKeyHolder::Cluster)),
-                ..Writing::default()
+                ..WriteArguments::default()
             },
-            conditions: Conditions {
+            conditions: RequestProperties {
                 address: Some(self.address),
                 time_ms: self.time_ms,
                 is_secure: self.is_secure,
                 referer: self.sent.get("aws:Referer").map(|text| text.as_bytes()),
-                ..Conditions::default()
+                ..RequestProperties::default()
             },
         };
 
         let has_acls = self.bucket.are_acls_enabled;
-        let rules = Rules {
+        let rules = AccessRules {
             has_unknown_rule: false,
             owner: Some("owner"),
             policy: self.policy.as_ref(),
@@ -569,11 +571,11 @@ fn draw_statement(random: &mut SeededRandom, action: Action, key: Option<&str>) 
 }
 
 /// Returns the kind of rule that decided.
-fn layer(verdict: Verdict) -> String {
+fn layer(verdict: AccessVerdict) -> String {
     let (is_allowed, reason) = match verdict {
-        Verdict::Allowed(reason) => ("allowed", reason),
-        Verdict::Denied(reason) => ("denied", reason),
-        Verdict::NeedsObject => panic!("the question had the object"),
+        AccessVerdict::Allowed(reason) => ("allowed", reason),
+        AccessVerdict::Denied(reason) => ("denied", reason),
+        AccessVerdict::NeedsObject => panic!("the question had the object"),
     };
     let kind = format!("{reason:?}");
     format!("{is_allowed} by {}", kind.split('(').next().unwrap())
@@ -601,9 +603,13 @@ mod slow {
             let case = Case::draw(&mut random);
             let verdict = case.ask(true);
             let answer = match verdict {
-                Verdict::Allowed(_) => ReferenceDecision::Allowed,
-                Verdict::Denied(Reason::Statement(_)) => ReferenceDecision::ExplicitlyDenied,
-                Verdict::Denied(_) | Verdict::NeedsObject => ReferenceDecision::ImplicitlyDenied,
+                AccessVerdict::Allowed(_) => ReferenceDecision::Allowed,
+                AccessVerdict::Denied(VerdictReason::Statement(_)) => {
+                    ReferenceDecision::ExplicitlyDenied
+                }
+                AccessVerdict::Denied(_) | AccessVerdict::NeedsObject => {
+                    ReferenceDecision::ImplicitlyDenied
+                }
             };
             let expected = reference::decide(&case.request, &case.bucket);
             assert_eq!(
@@ -613,9 +619,9 @@ mod slow {
             );
 
             match case.ask(false) {
-                Verdict::NeedsObject => needed_object += 1,
+                AccessVerdict::NeedsObject => needed_object += 1,
                 early => assert_eq!(
-                    matches!(early, Verdict::Allowed(_)),
+                    matches!(early, AccessVerdict::Allowed(_)),
                     answer == ReferenceDecision::Allowed,
                     "question {number} without the object: {early:?}\n{:#?}\n{:#?}",
                     case.request,

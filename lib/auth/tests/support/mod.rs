@@ -5,7 +5,10 @@
 #![allow(unreachable_pub, reason = "a module of several test programs")]
 #![allow(clippy::unwrap_used, reason = "in tests a panic is the report")]
 
-use auth::{AuthError, Presented, SecretKey, Settings, SigningKey, Verified, parse};
+use auth::{
+    AuthError, SecretKey, SignatureSettings, SigningKey, UnverifiedSignature, VerifiedRequest,
+    parse,
+};
 use hmac::{Hmac, KeyInit, Mac};
 use http::Request;
 use http::request::Parts;
@@ -36,10 +39,10 @@ pub fn parts(method: &str, uri: &str, headers: &[(&str, &str)]) -> Parts {
 pub fn authenticate_at(
     parts: &Parts,
     now_ms: u64,
-    settings: &Settings,
-) -> Result<Verified, AuthError> {
+    settings: &SignatureSettings,
+) -> Result<VerifiedRequest, AuthError> {
     match parse(parts, now_ms, settings)? {
-        Presented::V4(presented) => {
+        UnverifiedSignature::V4(presented) => {
             let key = SigningKey::derive(
                 &secret(),
                 presented.day(),
@@ -49,14 +52,14 @@ pub fn authenticate_at(
             .unwrap();
             presented.verify(parts, &key)
         }
-        Presented::V2(presented) => presented.verify(parts, &secret(), None),
-        Presented::Anonymous(_) => Err(AuthError::AccessDenied),
+        UnverifiedSignature::V2(presented) => presented.verify(parts, &secret(), None),
+        UnverifiedSignature::Anonymous(_) => Err(AuthError::AccessDenied),
     }
 }
 
 /// Parses and verifies a request at the time of the examples.
-pub fn authenticate(parts: &Parts) -> Result<Verified, AuthError> {
-    authenticate_at(parts, NOW_MS, &Settings::default())
+pub fn authenticate(parts: &Parts) -> Result<VerifiedRequest, AuthError> {
+    authenticate_at(parts, NOW_MS, &SignatureSettings::default())
 }
 
 pub fn authorization(signed_headers: &str, signature: &str) -> String {

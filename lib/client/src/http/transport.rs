@@ -23,7 +23,7 @@ use http_body_util::{BodyDataStream, BodyExt, Limited};
 use http_client::{ClientTls, Pool, PoolConfig};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
-use platform::disk::is_of_process;
+use platform::disk::is_process_error;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_rustls::rustls;
@@ -342,7 +342,7 @@ fn unanswered(peer: &HostPort, error: &hyper_util::client::legacy::Error) -> Fai
     let mut status = if error.is_connect() { Status::Retry } else { Status::Unknown };
     let cause = root_cause(error);
     let mut text = cause.to_string();
-    if error.is_connect() && cause.downcast_ref::<io::Error>().is_some_and(is_of_process) {
+    if error.is_connect() && cause.downcast_ref::<io::Error>().is_some_and(is_process_error) {
         // This process lacks files or memory and could not even connect. A writer must not blame
         // the peer and exclude its replica.
         status = Status::NotReady;

@@ -38,7 +38,7 @@ pub(crate) const CONTROL_RECORD_SIZE: u64 = 64;
 
 /// The content of a record.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Record<'a> {
+pub(crate) enum LogRecord<'a> {
     /// An entry of the log.
     Entry { kind: u8, index: u64, term: u64, context: &'a [u8], data: &'a [u8] },
     /// Term, vote and commit index.
@@ -61,7 +61,7 @@ pub(crate) enum Record<'a> {
 pub(crate) struct DecodedRecord<'a> {
     pub(crate) number: u64,
     pub(crate) synced: u64,
-    pub(crate) record: Record<'a>,
+    pub(crate) record: LogRecord<'a>,
     /// Bytes to the next record.
     pub(crate) size: usize,
 }
@@ -83,9 +83,9 @@ pub(crate) const fn entry_record_size(context_and_data_size: usize) -> u64 {
     record_size(ENTRY_HEADER_SIZE + context_and_data_size)
 }
 
-impl<'a> Record<'a> {
+impl<'a> LogRecord<'a> {
     pub(crate) fn of_entry(entry: &'a Entry) -> Self {
-        Record::Entry {
+        LogRecord::Entry {
             kind: match entry.get_entry_type() {
                 EntryType::EntryNormal => 0,
                 EntryType::EntryConfChange => 1,
@@ -101,7 +101,7 @@ impl<'a> Record<'a> {
     /// Returns the maximum size of the record in bytes.
     pub(crate) fn size(&self) -> u64 {
         match self {
-            Record::Entry { context, data, .. } => entry_record_size(context.len() + data.len()),
+            LogRecord::Entry { context, data, .. } => entry_record_size(context.len() + data.len()),
             _ => CONTROL_RECORD_SIZE,
         }
     }
@@ -122,25 +122,27 @@ impl<'a> Record<'a> {
 
     fn encode_payload(&self, out: &mut Vec<u8>) {
         match *self {
-            Record::Entry { kind, index, term, context, data } => {
+            LogRecord::Entry { kind, index, term, context, data } => {
                 out.extend_from_slice(&[KIND_ENTRY, kind, 0, 0]);
                 out.extend_from_slice(&(context.len() as u32).to_le_bytes());
                 put_words(out, &[index, term]);
                 out.extend_from_slice(context);
                 out.extend_from_slice(data);
             }
-            Record::HardState { term, vote, commit } => {
+            LogRecord::HardState { term, vote, commit } => {
                 put_words(out, &[u64::from(KIND_HARD_STATE), term, vote, commit]);
             }
-            Record::Truncate { from, previous_term } => {
+            LogRecord::Truncate { from, previous_term } => {
                 put_words(out, &[u64::from(KIND_TRUNCATE), from, previous_term]);
             }
-            Record::Seal { next_epoch, next_salt } => {
+            LogRecord::Seal { next_epoch, next_salt } => {
                 put_words(out, &[u64::from(KIND_SEAL), next_epoch, u64::from(next_salt)]);
             }
-            Record::Opened { previous } => put_words(out, &[u64::from(KIND_OPENED), previous]),
-            Record::Reset { index, term } => put_words(out, &[u64::from(KIND_RESET), index, term]),
-            Record::Unknown { .. } => unreachable!("an unknown record is never written"),
+            LogRecord::Opened { previous } => put_words(out, &[u64::from(KIND_OPENED), previous]),
+            LogRecord::Reset { index, term } => {
+                put_words(out, &[u64::from(KIND_RESET), index, term])
+            }
+            LogRecord::Unknown { .. } => unreachable!("an unknown record is never written"),
         }
     }
 }
@@ -185,7 +187,7 @@ pub(crate) fn claimed_size(bytes: &[u8]) -> usize {
     record_size(u32_at(bytes, 4) as usize) as usize
 }
 
-fn decode_payload(payload: &[u8]) -> Option<Record<'_>> {
+fn decode_payload(payload: &[u8]) -> Option<LogRecord<'_>> {
     let kind = *payload.first()?;
     let words = payload.len() / 8;
     let enough = |count: usize| (words >= count).then_some(());
@@ -194,7 +196,7 @@ fn decode_payload(payload: &[u8]) -> Option<Record<'_>> {
             enough(3)?;
             let rest = &payload[ENTRY_HEADER_SIZE..];
             let (context, data) = rest.split_at_checked(u32_at(payload, 4) as usize)?;
-            Record::Entry {
+            LogRecord::Entry {
                 kind: payload[1],
                 index: word(payload, 8),
                 term: word(payload, 16),
@@ -204,7 +206,7 @@ fn decode_payload(payload: &[u8]) -> Option<Record<'_>> {
         }
         KIND_HARD_STATE => {
             enough(4)?;
-            Record::HardState {
+            LogRecord::HardState {
                 term: word(payload, 8),
                 vote: word(payload, 16),
                 commit: word(payload, 24),
@@ -212,21 +214,21 @@ fn decode_payload(payload: &[u8]) -> Option<Record<'_>> {
         }
         KIND_TRUNCATE => {
             enough(3)?;
-            Record::Truncate { from: word(payload, 8), previous_term: word(payload, 16) }
+            LogRecord::Truncate { from: word(payload, 8), previous_term: word(payload, 16) }
         }
         KIND_SEAL => {
             enough(3)?;
-            Record::Seal { next_epoch: word(payload, 8), next_salt: word(payload, 16) as u32 }
+            LogRecord::Seal { next_epoch: word(payload, 8), next_salt: word(payload, 16) as u32 }
         }
         KIND_OPENED => {
             enough(2)?;
-            Record::Opened { previous: word(payload, 8) }
+            LogRecord::Opened { previous: word(payload, 8) }
         }
         KIND_RESET => {
             enough(3)?;
-            Record::Reset { index: word(payload, 8), term: word(payload, 16) }
+            LogRecord::Reset { index: word(payload, 8), term: word(payload, 16) }
         }
-        kind => Record::Unknown { kind },
+        kind => LogRecord::Unknown { kind },
     })
 }
 
@@ -270,7 +272,7 @@ mod tests {
 
     const STAMP: SegmentStamp = SegmentStamp { epoch: 7, salt: 0x5a17_5a17 };
 
-    fn encoded(record: &Record<'_>) -> Vec<u8> {
+    fn encoded(record: &LogRecord<'_>) -> Vec<u8> {
         let mut out = Vec::new();
         record.encode(&mut out, STAMP, 41, 40);
         out
@@ -279,39 +281,39 @@ mod tests {
     /// These bytes are the released format. They must decode forever.
     #[test]
     fn records_have_the_documented_bytes() {
-        let cases: &[(Record<'_>, &str)] = &[
+        let cases: &[(LogRecord<'_>, &str)] = &[
             (
-                Record::Entry { kind: 0, index: 9, term: 2, context: b"", data: b"put a" },
+                LogRecord::Entry { kind: 0, index: 9, term: 2, context: b"", data: b"put a" },
                 "d5f0634c1d0000000700000000000000290000000000000028000000000000000100000000000000\
                  090000000000000002000000000000007075742061000000",
             ),
             (
-                Record::Entry { kind: 2, index: 9, term: 2, context: b"ctx", data: b"" },
+                LogRecord::Entry { kind: 2, index: 9, term: 2, context: b"ctx", data: b"" },
                 "c754e2a21b0000000700000000000000290000000000000028000000000000000102000003000000\
                  090000000000000002000000000000006374780000000000",
             ),
             (
-                Record::HardState { term: 3, vote: 1, commit: 8 },
+                LogRecord::HardState { term: 3, vote: 1, commit: 8 },
                 "e0f16912200000000700000000000000290000000000000028000000000000000200000000000000\
                  030000000000000001000000000000000800000000000000",
             ),
             (
-                Record::Truncate { from: 6, previous_term: 2 },
+                LogRecord::Truncate { from: 6, previous_term: 2 },
                 "0554dae5180000000700000000000000290000000000000028000000000000000300000000000000\
                  06000000000000000200000000000000",
             ),
             (
-                Record::Seal { next_epoch: 8, next_salt: 0xdead_beef },
+                LogRecord::Seal { next_epoch: 8, next_salt: 0xdead_beef },
                 "ade84423180000000700000000000000290000000000000028000000000000000400000000000000\
                  0800000000000000efbeadde00000000",
             ),
             (
-                Record::Opened { previous: 40 },
+                LogRecord::Opened { previous: 40 },
                 "6fea56fc100000000700000000000000290000000000000028000000000000000500000000000000\
                  2800000000000000",
             ),
             (
-                Record::Reset { index: 100, term: 4 },
+                LogRecord::Reset { index: 100, term: 4 },
                 "fd97379b180000000700000000000000290000000000000028000000000000000600000000000000\
                  64000000000000000400000000000000",
             ),
@@ -331,7 +333,7 @@ mod tests {
     #[test]
     fn a_flipped_bit_or_a_foreign_stamp_is_no_record() {
         let bytes =
-            encoded(&Record::Entry { kind: 0, index: 9, term: 2, context: b"", data: b"put a" });
+            encoded(&LogRecord::Entry { kind: 0, index: 9, term: 2, context: b"", data: b"put a" });
         for bit in 0..(RECORD_HEADER_SIZE + ENTRY_HEADER_SIZE + 5) * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);

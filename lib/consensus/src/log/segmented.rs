@@ -46,7 +46,7 @@ use super::files::{
     promote_spare, remove_segment, retire_segment,
 };
 use super::record::{
-    CONTROL_RECORD_SIZE, DecodedRecord, RECORD_HEADER_SIZE, Record, SegmentStamp, claimed_size,
+    CONTROL_RECORD_SIZE, DecodedRecord, LogRecord, RECORD_HEADER_SIZE, SegmentStamp, claimed_size,
     decode, to_entry,
 };
 use crate::error::LogError;
@@ -335,7 +335,7 @@ impl SegmentedLog {
     /// Returns whether this is the next record. Numbers jump when the log is opened, and only then.
     fn continues(&self, found: &DecodedRecord<'_>) -> bool {
         match found.record {
-            Record::Opened { previous } => {
+            LogRecord::Opened { previous } => {
                 previous + 1 == self.next_number && found.number >= self.next_number
             }
             _ => found.number == self.next_number,
@@ -348,7 +348,7 @@ impl SegmentedLog {
         position: usize,
     ) -> Result<Option<SegmentStamp>, LogError> {
         match found.record {
-            Record::Entry { index, term, .. } => {
+            LogRecord::Entry { index, term, .. } => {
                 if index != self.last_index + 1 || term < self.terms.last() {
                     return Err(self.damaged(format!(
                         "record {} holds entry {index} of term {term} after entry {} of term {}",
@@ -359,10 +359,10 @@ impl SegmentedLog {
                 }
                 self.note_entry(index, term, position as u64);
             }
-            Record::HardState { term, vote, commit } => {
+            LogRecord::HardState { term, vote, commit } => {
                 self.hard_state = HardState { term, vote, commit, ..HardState::default() };
             }
-            Record::Truncate { from, previous_term } => {
+            LogRecord::Truncate { from, previous_term } => {
                 if from == 0 || from > self.last_index + 1 {
                     return Err(
                         self.damaged(format!("record {} cuts from entry {from}", found.number))
@@ -370,12 +370,12 @@ impl SegmentedLog {
                 }
                 self.cut_from(from, previous_term);
             }
-            Record::Reset { index, term } => self.forget_entries(index, term),
-            Record::Opened { .. } => {}
-            Record::Seal { next_epoch, next_salt } => {
+            LogRecord::Reset { index, term } => self.forget_entries(index, term),
+            LogRecord::Opened { .. } => {}
+            LogRecord::Seal { next_epoch, next_salt } => {
                 return Ok(Some(SegmentStamp { epoch: next_epoch, salt: next_salt }));
             }
-            Record::Unknown { kind } => {
+            LogRecord::Unknown { kind } => {
                 return Err(self
                     .damaged(format!("record {} is of kind {kind}, unknown here", found.number)));
             }
@@ -451,7 +451,7 @@ impl SegmentedLog {
         }
         let previous = self.next_number - 1;
         self.next_number = (previous | u64::from(u32::MAX)) + 1;
-        self.encode(&Record::Opened { previous });
+        self.encode(&LogRecord::Opened { previous });
         self.unsynced = true;
         self.write_out()?;
         self.sync()
@@ -464,14 +464,14 @@ impl SegmentedLog {
     }
 
     /// Appends a record. Rolls first if the last segment has no room for it.
-    fn put(&mut self, record: &Record<'_>) -> Result<u64, LogError> {
+    fn put(&mut self, record: &LogRecord<'_>) -> Result<u64, LogError> {
         if self.position + record.size() + CONTROL_RECORD_SIZE > self.last_segment().capacity {
             self.roll()?;
         }
         Ok(self.encode(record))
     }
 
-    fn encode(&mut self, record: &Record<'_>) -> u64 {
+    fn encode(&mut self, record: &LogRecord<'_>) -> u64 {
         let at = self.position;
         let before = self.buffer.len();
         let stamp = self.last_segment().stamp;
@@ -501,7 +501,10 @@ impl SegmentedLog {
         let seal_number = self.next_number;
         let header = self.write_header(&spare, seal_number + 1)?;
 
-        self.encode(&Record::Seal { next_epoch: header.stamp.epoch, next_salt: header.stamp.salt });
+        self.encode(&LogRecord::Seal {
+            next_epoch: header.stamp.epoch,
+            next_salt: header.stamp.salt,
+        });
         self.write_out()?;
         self.sync()?;
         wire::failpoint::hit("consensus_segment_rolled");
@@ -706,7 +709,7 @@ impl Log for SegmentedLog {
             ))?;
 
             let entry = match decode(bytes, segment.stamp).map(|found| found.record) {
-                Some(Record::Entry { kind, index: found, term, context, data })
+                Some(LogRecord::Entry { kind, index: found, term, context, data })
                     if found == index =>
                 {
                     to_entry(kind, index, term, context, data)
@@ -741,18 +744,18 @@ impl Log for SegmentedLog {
             if first.index <= self.last_index {
                 let previous_term =
                     self.terms.at(first.index - 1).expect("it is at or above the commit index");
-                self.put(&Record::Truncate { from: first.index, previous_term })?;
+                self.put(&LogRecord::Truncate { from: first.index, previous_term })?;
                 self.cut_from(first.index, previous_term);
             }
         }
 
         for entry in entries {
-            let position = self.put(&Record::of_entry(entry))?;
+            let position = self.put(&LogRecord::of_entry(entry))?;
             self.note_entry(entry.index, entry.term, position);
         }
 
         if *hard_state != self.hard_state {
-            self.put(&Record::HardState {
+            self.put(&LogRecord::HardState {
                 term: hard_state.term,
                 vote: hard_state.vote,
                 commit: hard_state.commit,
@@ -765,7 +768,7 @@ impl Log for SegmentedLog {
     fn close(&mut self, hard_state: &HardState) -> Result<(), LogError> {
         self.append(&[], hard_state)?;
         // This cuts nothing. It says which entry is the last one.
-        self.put(&Record::Truncate {
+        self.put(&LogRecord::Truncate {
             from: self.last_index + 1,
             previous_term: self.terms.last(),
         })?;
@@ -793,7 +796,7 @@ impl Log for SegmentedLog {
             "a snapshot at {index} would void entry {}, which was committed",
             self.hard_state.commit
         );
-        self.put(&Record::Reset { index, term })?;
+        self.put(&LogRecord::Reset { index, term })?;
         self.forget_entries(index, term);
         self.write_out()?;
         self.sync()

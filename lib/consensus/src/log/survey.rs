@@ -35,7 +35,7 @@ use super::files::{
     prepare_rebuilt,
 };
 use super::record::{
-    DecodedRecord, RECORD_HEADER_SIZE, Record, SegmentStamp, claimed_size, decode, salt_of,
+    DecodedRecord, LogRecord, RECORD_HEADER_SIZE, SegmentStamp, claimed_size, decode, salt_of,
     to_entry,
 };
 use super::segmented::{CONTROL_RESERVE_BYTES, LogConfig};
@@ -194,9 +194,9 @@ impl LogSurvey {
         let last = self.checkpoint.0 + entries.len() as u64;
         hard_state.commit = hard_state.commit.clamp(self.checkpoint.0, last);
 
-        let records: Vec<Record<'_>> = entries.iter().map(Record::of_entry).collect();
+        let records: Vec<LogRecord<'_>> = entries.iter().map(LogRecord::of_entry).collect();
         let size = SEGMENT_HEADER_SIZE
-            + records.iter().map(Record::size).sum::<u64>()
+            + records.iter().map(LogRecord::size).sum::<u64>()
             + CONTROL_RESERVE_BYTES;
         let size = size.next_multiple_of(SEGMENT_HEADER_SIZE).max(config.segment_bytes);
         let first_number = (self.next_number | u64::from(u32::MAX)) + 1;
@@ -250,7 +250,7 @@ impl LogSurvey {
                 Some(found) => {
                     self.next_number = found.number + 1;
                     at += found.size;
-                    if let Record::Seal { next_epoch, next_salt } = found.record {
+                    if let LogRecord::Seal { next_epoch, next_salt } = found.record {
                         return Some(SegmentStamp { epoch: next_epoch, salt: next_salt });
                     }
                     self.take(found.record);
@@ -274,8 +274,7 @@ impl LogSurvey {
     }
 
     fn continues(&self, found: &DecodedRecord<'_>) -> bool {
-        let is_opening =
-            matches!(found.record, Record::Opened { previous } if previous + 1 == self.next_number);
+        let is_opening = matches!(found.record, LogRecord::Opened { previous } if previous + 1 == self.next_number);
         found.number == self.next_number || (is_opening && found.number > self.next_number)
     }
 
@@ -306,9 +305,9 @@ impl LogSurvey {
         None
     }
 
-    fn take(&mut self, record: Record<'_>) {
+    fn take(&mut self, record: LogRecord<'_>) {
         match record {
-            Record::Entry { kind, index, term, context, data } => {
+            LogRecord::Entry { kind, index, term, context, data } => {
                 self.resume_after(index.saturating_sub(1));
                 if index == self.checkpoint.0 {
                     self.checkpoint_term = term;
@@ -321,18 +320,18 @@ impl LogSurvey {
                 }
                 self.last = index;
             }
-            Record::HardState { term, vote, commit } => {
+            LogRecord::HardState { term, vote, commit } => {
                 self.note_hard_state(HardState { term, vote, commit, ..HardState::default() });
             }
-            Record::Truncate { from, .. } => self.resume_after(from.saturating_sub(1)),
-            Record::Reset { index, term } => {
+            LogRecord::Truncate { from, .. } => self.resume_after(from.saturating_sub(1)),
+            LogRecord::Reset { index, term } => {
                 self.resume_after(index);
                 if self.hard_state.term < term {
                     (self.hard_state.term, self.hard_state.vote) = (term, 0);
                 }
             }
-            Record::Unknown { .. } => self.note_unreadable(1),
-            Record::Opened { .. } | Record::Seal { .. } => {}
+            LogRecord::Unknown { .. } => self.note_unreadable(1),
+            LogRecord::Opened { .. } | LogRecord::Seal { .. } => {}
         }
     }
 

@@ -521,7 +521,7 @@ fn unusable(config: &StateConfig, error: StoreError) -> OpenError {
 mod tests {
     use std::collections::BTreeMap;
 
-    use platform::simulated::{Faults, SimulatedDisk};
+    use platform::simulated::{DiskFaults, SimulatedDisk};
 
     use super::*;
     use crate::store::WriteBatch;
@@ -613,10 +613,10 @@ mod tests {
                 state.checkpoint().unwrap();
                 put(&state, "banana", 2);
 
-                disk.set_faults(Faults {
+                disk.set_faults(DiskFaults {
                     next_sync_fails: good_syncs == 0,
                     sync_fails_after: good_syncs,
-                    ..Faults::default()
+                    ..DiskFaults::default()
                 });
                 let checkpoint = std::panic::AssertUnwindSafe(|| state.checkpoint());
                 let ended = platform::node::enter(Some(1), || std::panic::catch_unwind(checkpoint));

@@ -355,7 +355,7 @@ struct StagedStateFile {
 impl StagedStateFile {
     fn check_free_space(&self, free_min: u64) -> Result<(), SnapshotError> {
         let room =
-            self.config.disk.room().map_err(io_failed("look at the room of", &self.config))?;
+            self.config.disk.space().map_err(io_failed("look at the room of", &self.config))?;
         if room.available < free_min {
             return Err(SnapshotError::File(OpenError::Full { dir: self.config.dir() }));
         }

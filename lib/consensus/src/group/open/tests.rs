@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::*;
 use crate::error::{LogError, StoreError};
 use crate::machine::Entry;
-use crate::marker::Marker;
+use crate::marker::ReplicaMarkers;
 use crate::state::put_progress;
 use crate::state::snapshot::{ReceiverSlot, SnapshotHead, SnapshotReceiver, SnapshotSource};
 use crate::store::{Rows, Table, WriteBatch};
@@ -177,7 +177,7 @@ fn a_replica_that_never_heard_of_the_snapshots_term_does_not_fall_behind_it() {
 fn a_wiped_replica_does_not_begin_anew_under_its_old_id() {
     let (notes, data) = (SimulatedDisk::new(1 << 20), SimulatedDisk::new(64 << 20));
     let on = |data: &SimulatedDisk| GroupConfig {
-        marker: Some(Marker::new(Arc::new(notes.clone()))),
+        marker: Some(ReplicaMarkers::new(Arc::new(notes.clone()))),
         ..config(Arc::new(data.clone()))
     };
 

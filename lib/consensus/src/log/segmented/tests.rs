@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use platform::disk::Directory;
-use platform::simulated::{Faults, SimulatedDisk};
+use platform::simulated::{DiskFaults, SimulatedDisk};
 use proptest::prelude::*;
 
 use super::*;
@@ -106,7 +106,7 @@ fn a_log_is_written_and_recycled_without_opening_a_file() {
         "with a spare"
     );
 
-    simulated.set_faults(Faults { has_no_files: true, ..Faults::default() });
+    simulated.set_faults(DiskFaults { has_no_files: true, ..DiskFaults::default() });
     while log.rolls() < 5 {
         fill(&mut log, 1, 900);
         log.compact(log.last_index() - 1).unwrap();
@@ -114,7 +114,7 @@ fn a_log_is_written_and_recycled_without_opening_a_file() {
 
     let (first, before) = (log.first_index(), all(&log));
     drop(log);
-    simulated.set_faults(Faults::default());
+    simulated.set_faults(DiskFaults::default());
     let log = SegmentedLog::open(config).unwrap();
     assert_eq!((log.first_index(), all(&log)), (first, before));
 }
@@ -522,7 +522,7 @@ fn what_a_failed_sync_left_in_memory_is_not_believed() {
         let mut log = SegmentedLog::create(config()).unwrap();
         fill(&mut log, 5, 900);
         log.append(&[entry(6, 1, 3000), entry(7, 1, 3000)], &hard_state(1, 5)).unwrap();
-        disk.set_faults(Faults { next_sync_fails: true, ..Faults::default() });
+        disk.set_faults(DiskFaults { next_sync_fails: true, ..DiskFaults::default() });
         assert!(log.sync().is_err());
 
         // The process ends because of it and starts again. The machine and its page cache live on.

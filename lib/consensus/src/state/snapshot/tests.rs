@@ -244,7 +244,7 @@ fn a_full_disk_refuses_the_rows_and_keeps_its_reserve() {
     let (head, pieces) = streamed(source(&filled(&from, 1, 70, 60_000)));
     let to = SimulatedDisk::new(64 << 20);
     let old = filled(&to, 2, 3, 10);
-    let available = to.room().unwrap().available;
+    let available = to.space().unwrap().available;
 
     // The space that others need is left to them, from the beginning and on the way.
     let decoded = SnapshotHead::decode(&head).unwrap();
@@ -257,7 +257,7 @@ fn a_full_disk_refuses_the_rows_and_keeps_its_reserve() {
             });
         let Err(refused) = outcome else { panic!("it took {available} bytes") };
         assert!(matches!(refused, SnapshotError::File(OpenError::Full { .. })), "{refused}");
-        assert!(to.contents(STATE_NEW).is_none() && to.room().unwrap().available == available);
+        assert!(to.contents(STATE_NEW).is_none() && to.space().unwrap().available == available);
     }
 
     // The disk gets full all the same. The reserve is for others.

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use s3_client::{Credentials, S3Client};
 
-use crate::s3_cli::client_of;
+use crate::s3::client_of;
 
 /// The server to copy from.
 #[derive(Debug, Args)]

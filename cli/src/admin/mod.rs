@@ -15,7 +15,7 @@
 //! * A request that would remove redundancy or data is first made without force. The refusal says
 //!   what would be lost.
 //!
-//! Not here: reaching the API and exit codes (`reach`), the namespace (`sh_cli`).
+//! Not here: reaching the API and exit codes (`reach`), the namespace (`sh`).
 
 mod access;
 pub(crate) mod container;

@@ -27,7 +27,7 @@ use serde_json::json;
 use wire::names::S3_VOLUME;
 
 use super::{print, print_json, refused, seen_bucket, seen_key};
-use crate::sh_cli::parts;
+use crate::sh::parts;
 use crate::show::{count, counter, printable, size, table};
 
 /// Maximum number of keys that are changed at once.
@@ -48,7 +48,7 @@ const HEADERS_OF_ONE_VERSION: [&str; 8] = [
 
 /// The keys that a command is for.
 #[derive(Debug, Args)]
-pub(in crate::sh_cli) struct PlaceArgs {
+pub(in crate::sh) struct PlaceArgs {
     /// /s3v/BUCKET/KEY. If it ends with a slash, it means every key below it.
     address: String,
     /// Every key that begins with the address.

@@ -19,7 +19,7 @@ use node::config::Size;
 use wire::names::BucketName;
 use wire::operator::Quota;
 
-use crate::admin_cli::Screen;
+use crate::admin::Screen;
 use crate::reach::{EXIT_CODES, ReachArgs};
 
 /// Arguments of `ferrozone sh`.

@@ -9,8 +9,8 @@ use wire::operator::{NamespaceBucket, Quota};
 
 use super::volume::short_owner;
 use super::{ClearArgs, QuotaArgs, parse_bucket, parse_volume, used};
-use crate::admin_cli::Screen;
-use crate::admin_cli::container::{PageArgs, more};
+use crate::admin::Screen;
+use crate::admin::container::{PageArgs, more};
 use crate::show::{ago, bound, fields, replicas, size, table, time};
 
 #[derive(Debug, Subcommand)]

@@ -8,8 +8,8 @@ use wire::om::UserId;
 use wire::operator::{Quota, VolumeInfo};
 
 use super::{ClearArgs, QuotaArgs, parse_volume, used};
-use crate::admin_cli::Screen;
-use crate::admin_cli::container::{PageArgs, more};
+use crate::admin::Screen;
+use crate::admin::container::{PageArgs, more};
 use crate::show::{ago, bound, fields, size, table, time};
 
 #[derive(Debug, Subcommand)]

@@ -31,7 +31,7 @@ use self::versions::{Choice, PlaceArgs};
 use super::parts;
 use crate::fresh_file::FreshFile;
 use crate::reach::{ReachArgs, authority, certified_name};
-use crate::s3_cli::write_out;
+use crate::s3::write_out;
 use crate::show::{fields, size, table};
 
 /// Maximum size of one PUT in S3.

@@ -15,7 +15,7 @@
 //! * `mirror`: copies from another server, with versions;
 //! * `share`: presigned URLs; `du`: sums of a listing.
 //!
-//! Not here: volumes, the root user's view and older versions (`sh_cli`).
+//! Not here: volumes, the root user's view and older versions (`sh`).
 
 mod address;
 mod compare;

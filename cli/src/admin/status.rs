@@ -146,7 +146,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(in crate::admin_cli) fn group_info(name: &str) -> GroupInfo {
+    pub(in crate::admin) fn group_info(name: &str) -> GroupInfo {
         let member = |raft_id: u64, role| MemberInfo {
             member: Member {
                 raft_id,
